@@ -11,20 +11,20 @@ const LETTERS: &[u8] = b"g$lshzxetdnocKEm";
 pub struct Classes(pub u16);
 
 impl Classes {
-    pub const GENERIC: Classes = Classes(1 << 0);
+    pub(crate) const GENERIC: Classes = Classes(1 << 0);
     pub const STRING: Classes = Classes(1 << 1);
     pub const LIST: Classes = Classes(1 << 2);
     pub const SET: Classes = Classes(1 << 3);
     pub const HASH: Classes = Classes(1 << 4);
-    pub const SORTED_SET: Classes = Classes(1 << 5);
-    pub const EXPIRED: Classes = Classes(1 << 6);
+    pub(crate) const SORTED_SET: Classes = Classes(1 << 5);
+    pub(crate) const EXPIRED: Classes = Classes(1 << 6);
     pub const EVICTED: Classes = Classes(1 << 7);
     pub const STREAM: Classes = Classes(1 << 8);
     pub const MODULE: Classes = Classes(1 << 9);
     /// `A`: all classes above.
     const ALIAS_ALL: Classes = Classes((1 << 10) - 1);
     pub const NEW: Classes = Classes(1 << 10);
-    pub const OVERWRITTEN: Classes = Classes(1 << 11);
+    pub(crate) const OVERWRITTEN: Classes = Classes(1 << 11);
     pub const TYPE_CHANGED: Classes = Classes(1 << 12);
     /// The two kinds of channel.
     pub const KEYSPACE: Classes = Classes(1 << 13);

@@ -25,25 +25,25 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(bytes: &'a [u8]) -> Reader<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, offset: 0 }
     }
 
-    pub fn offset(&self) -> usize {
+    pub(crate) fn offset(&self) -> usize {
         self.offset
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.offset == self.bytes.len()
     }
 
-    pub fn rest(&mut self) -> &'a [u8] {
+    pub(crate) fn rest(&mut self) -> &'a [u8] {
         let rest = &self.bytes[self.offset..];
         self.offset = self.bytes.len();
         rest
     }
 
-    pub fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
+    pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
         let malformed = DecodeError::Malformed { offset: self.offset };
         let end = self.offset.checked_add(len).ok_or(malformed.clone())?;
         let taken = self.bytes.get(self.offset..end).ok_or(malformed)?;
@@ -57,22 +57,22 @@ impl<'a> Reader<'a> {
         Ok(fixed)
     }
 
-    pub fn u8(&mut self) -> Result<u8, DecodeError> {
+    pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
         Ok(self.fixed::<1>()?[0])
     }
 
-    pub fn i64(&mut self) -> Result<i64, DecodeError> {
+    pub(crate) fn i64(&mut self) -> Result<i64, DecodeError> {
         Ok(i64::from_le_bytes(self.fixed()?))
     }
 
     /// A score is never NaN.
-    pub fn score(&mut self) -> Result<f64, DecodeError> {
+    pub(crate) fn score(&mut self) -> Result<f64, DecodeError> {
         let offset = self.offset;
         let score = f64::from_bits(u64::from_le_bytes(self.fixed()?));
         if score.is_nan() { Err(DecodeError::Malformed { offset }) } else { Ok(score) }
     }
 
-    pub fn varint(&mut self) -> Result<u64, DecodeError> {
+    pub(crate) fn varint(&mut self) -> Result<u64, DecodeError> {
         let offset = self.offset;
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
@@ -89,7 +89,7 @@ impl<'a> Reader<'a> {
         Err(DecodeError::Malformed { offset })
     }
 
-    pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
+    pub(crate) fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         let offset = self.offset;
         let len = usize::try_from(self.varint()?).map_err(|_| DecodeError::Malformed { offset })?;
         self.take(len)

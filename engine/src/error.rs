@@ -19,30 +19,31 @@ impl CommandError {
     }
 }
 
-pub const WRONG_TYPE: CommandError =
+pub(crate) const WRONG_TYPE: CommandError =
     CommandError::new("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub const SYNTAX: CommandError = CommandError::new("ERR syntax error");
 pub const NOT_AN_INTEGER: CommandError =
     CommandError::new("ERR value is not an integer or out of range");
-pub const NOT_32_BITS: CommandError =
+pub(crate) const NOT_32_BITS: CommandError =
     CommandError::new("ERR value is out of range, value must between -2147483648 and 2147483647");
 pub const NOT_A_FLOAT: CommandError = CommandError::new("ERR value is not a valid float");
-pub const NOT_POSITIVE: CommandError =
+pub(crate) const NOT_POSITIVE: CommandError =
     CommandError::new("ERR value is out of range, must be positive");
-pub const OUT_OF_RANGE: CommandError = CommandError::new("ERR value is out of range");
-pub const NO_SUCH_KEY: CommandError = CommandError::new("ERR no such key");
-pub const INDEX_OUT_OF_RANGE: CommandError = CommandError::new("ERR index out of range");
+pub(crate) const OUT_OF_RANGE: CommandError = CommandError::new("ERR value is out of range");
+pub(crate) const NO_SUCH_KEY: CommandError = CommandError::new("ERR no such key");
+pub(crate) const INDEX_OUT_OF_RANGE: CommandError = CommandError::new("ERR index out of range");
 pub const OVERFLOW: CommandError = CommandError::new("ERR increment or decrement would overflow");
-pub const NAN_OR_INFINITY: CommandError =
+pub(crate) const NAN_OR_INFINITY: CommandError =
     CommandError::new("ERR increment would produce NaN or Infinity");
-pub const INVALID_CURSOR: CommandError = CommandError::new("ERR invalid cursor");
-pub const STRING_TOO_LONG: CommandError =
+pub(crate) const INVALID_CURSOR: CommandError = CommandError::new("ERR invalid cursor");
+pub(crate) const STRING_TOO_LONG: CommandError =
     CommandError::new("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
-pub const MIN_OR_MAX_NOT_A_FLOAT: CommandError = CommandError::new("ERR min or max is not a float");
-pub const TIMEOUT_NOT_A_FLOAT: CommandError =
+pub(crate) const MIN_OR_MAX_NOT_A_FLOAT: CommandError =
+    CommandError::new("ERR min or max is not a float");
+pub(crate) const TIMEOUT_NOT_A_FLOAT: CommandError =
     CommandError::new("ERR timeout is not a float or out of range");
-pub const TIMEOUT_NEGATIVE: CommandError = CommandError::new("ERR timeout is negative");
-pub const VERSION_NOT_RAISED: CommandError = CommandError::new(
+pub(crate) const TIMEOUT_NEGATIVE: CommandError = CommandError::new("ERR timeout is negative");
+pub(crate) const VERSION_NOT_RAISED: CommandError = CommandError::new(
     "ERR this needs version 3 of the data: upgrade the other nodes if there are any, then run \
      quoring-ctl raise-version",
 );
@@ -59,7 +60,7 @@ pub fn wrong_arity(name: &str) -> CommandError {
     CommandError::from_text(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
-pub fn invalid_expire(command: &str) -> CommandError {
+pub(crate) fn invalid_expire(command: &str) -> CommandError {
     CommandError::from_text(format!("ERR invalid expire time in '{command}' command"))
 }
 

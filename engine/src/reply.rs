@@ -33,13 +33,13 @@ impl<'a> Reply<'a> {
     }
 
     /// From now on, strings that would grow the buffer past `length` are counted, not copied.
-    pub fn copy_up_to(&mut self, length: usize) {
+    pub(crate) fn copy_up_to(&mut self, length: usize) {
         self.copy_limit = length;
         self.left_out_bytes = 0;
     }
 
     /// Bytes counted but not copied. If nonzero, the reply is incomplete and must not be sent.
-    pub fn left_out_bytes(&self) -> usize {
+    pub(crate) fn left_out_bytes(&self) -> usize {
         self.left_out_bytes
     }
 
@@ -131,7 +131,7 @@ impl<'a> Reply<'a> {
 
     /// A bulk string whose payload `write` appends to the buffer. It is never left out.
     #[inline]
-    pub fn bulk_with<E>(
+    pub(crate) fn bulk_with<E>(
         &mut self,
         write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
@@ -154,7 +154,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes only a bulk string's framing. The payload belongs before the final CRLF.
-    pub fn bulk_frame(&mut self, len: usize) {
+    pub(crate) fn bulk_frame(&mut self, len: usize) {
         self.head(b'$', len as i64);
         self.raw(b"\r\n");
     }
@@ -236,24 +236,19 @@ impl<'a> Reply<'a> {
     }
 
     /// Begins an array whose length is known only once its elements are written.
-    pub fn array_later(&mut self) -> Later {
+    pub(crate) fn array_later(&mut self) -> Later {
         Later(self.out.len())
     }
 
-    pub fn finish_array(&mut self, later: Later, len: usize) {
+    pub(crate) fn finish_array(&mut self, later: Later, len: usize) {
         self.finish(later, b'*', len);
     }
 
-    pub fn finish_map(&mut self, later: Later, pairs: usize) {
+    pub(crate) fn finish_map(&mut self, later: Later, pairs: usize) {
         match self.protocol {
             Protocol::Resp2 => self.finish(later, b'*', pairs * 2),
             Protocol::Resp3 => self.finish(later, b'%', pairs),
         }
-    }
-
-    pub fn finish_set(&mut self, later: Later, len: usize) {
-        let kind = if self.is_resp3() { b'~' } else { b'*' };
-        self.finish(later, kind, len);
     }
 
     fn finish(&mut self, Later(at): Later, kind: u8, len: usize) {
@@ -261,7 +256,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes something short in front of all that was written since [`Reply::position`] was `at`.
-    pub fn insert_at(&mut self, at: usize, write: impl FnOnce(&mut Self)) {
+    pub(crate) fn insert_at(&mut self, at: usize, write: impl FnOnce(&mut Self)) {
         let end = self.out.len();
         write(self);
         let written = self.out.len() - end;

@@ -59,7 +59,7 @@ impl Settings {
     }
 
     /// Fails if a value of a size that the client chose could not be stored.
-    pub fn check_reservation(&self, bytes: usize) -> CommandResult {
+    pub(crate) fn check_reservation(&self, bytes: usize) -> CommandResult {
         let limit = self.maxmemory_bytes;
         if limit > 0 && bytes as u64 > limit {
             let text = format!("OOM the value needs {bytes} bytes, and maxmemory is {limit}");
@@ -132,7 +132,7 @@ impl EntryLimits {
     }
 
     /// Fails if a log entry of `len` bytes has no room for `effect_bytes` more.
-    pub fn check_copied(&self, len: usize, effect_bytes: usize) -> CommandResult {
+    pub(crate) fn check_copied(&self, len: usize, effect_bytes: usize) -> CommandResult {
         let (wanted, limit) = (len.saturating_add(effect_bytes), self.copied_bytes_max);
         if wanted <= limit {
             return self.check_memory(len, wanted);
@@ -251,11 +251,11 @@ impl Policy {
         Policy::ALL.iter().find(known).map(|(_, policy)| *policy)
     }
 
-    pub fn is_lfu(self) -> bool {
+    pub(crate) fn is_lfu(self) -> bool {
         matches!(self, Policy::AllkeysLfu | Policy::VolatileLfu)
     }
 
-    pub fn is_random(self) -> bool {
+    pub(crate) fn is_random(self) -> bool {
         matches!(self, Policy::AllkeysRandom | Policy::VolatileRandom)
     }
 

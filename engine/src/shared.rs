@@ -51,12 +51,12 @@ impl SharedBytes {
     }
 
     /// Whether a change that leaves `len` bytes would copy them all.
-    pub fn must_move(&self, len: usize) -> bool {
+    pub(crate) fn must_move(&self, len: usize) -> bool {
         Arc::strong_count(&self.block) > 1 || self.range.start + len > self.block.capacity()
     }
 
     /// Overwrites bytes from `offset` on. Zeros fill a gap before it.
-    pub fn write_at(&mut self, offset: usize, bytes: &[u8]) {
+    pub(crate) fn write_at(&mut self, offset: usize, bytes: &[u8]) {
         let (old_len, len) = (self.len(), self.len().max(offset + bytes.len()));
         if self.must_move(len) {
             let capacity = if len > old_len { len + len / 4 } else { len };

@@ -34,7 +34,7 @@ impl Version {
     /// The newest supported version, which new clusters use.
     pub const NEWEST: Version = Version(12);
     /// Adds short entry heads.
-    pub const SHORT_HEADS: Version = Version(2);
+    pub(crate) const SHORT_HEADS: Version = Version(2);
     /// Adds streams and hash field expiry.
     pub const STREAMS: Version = Version(3);
     /// Adds users and libraries.

@@ -21,7 +21,7 @@ use storage::segments::read_log_piece;
 mod values;
 
 /// A core that uses the real disk. The core and runtime crates do not depend on each other.
-pub struct DrivenCore(pub Core);
+pub(crate) struct DrivenCore(pub Core);
 
 #[deny(clippy::missing_trait_methods)]
 // A default method would hide the core's own.

@@ -7,5 +7,5 @@
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
 pub mod endpoint;
-pub mod glue;
+pub(crate) mod glue;
 pub mod startup;

@@ -19,7 +19,12 @@ const ELECTION_POLL_NS: u64 = 200_000_000;
 const CLOCK_PERIOD: u64 = 256;
 
 /// `rate` is in requests a second, or `None` for a closed loop.
-pub fn run(options: &Options, workload: &Workload, cores: usize, rate: Option<f64>) -> Result<Row> {
+pub(crate) fn run(
+    options: &Options,
+    workload: &Workload,
+    cores: usize,
+    rate: Option<f64>,
+) -> Result<Row> {
     let is_supported = workload.operations.iter().all(|it| !it.inserts && it.scan == 0);
     ensure!(is_supported, "the model does not support inserts and scans");
     let mut cell = Cell::new(options, workload, cores);

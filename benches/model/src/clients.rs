@@ -16,7 +16,7 @@ use crate::world::{Event, Owner, World};
 const LOAD_BATCH: u64 = 64;
 
 #[derive(Clone, Copy)]
-pub enum Source {
+pub(crate) enum Source {
     /// Writes each key once.
     Load {
         next_key: u64,
@@ -47,7 +47,7 @@ struct Client {
     in_flight: VecDeque<(Request, usize)>,
 }
 
-pub struct Clients<'a> {
+pub(crate) struct Clients<'a> {
     /// Requests that were answered, and their latencies by operation.
     pub answered: u64,
     pub latencies: Vec<Histogram>,
@@ -63,7 +63,7 @@ pub struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
-    pub fn new(workload: &'a Workload) -> Clients<'a> {
+    pub(crate) fn new(workload: &'a Workload) -> Clients<'a> {
         Clients {
             answered: 0,
             latencies: vec![Histogram::new(2); workload.operations.len()],
@@ -79,7 +79,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    pub fn connect(&mut self, world: &mut World, core: usize) {
+    pub(crate) fn connect(&mut self, world: &mut World, core: usize) {
         let mut scanner = Scanner::default();
         scanner.reports_nested_errors = true;
         let socket = world.connect(Owner::Client(self.all.len()), core);
@@ -87,16 +87,16 @@ impl<'a> Clients<'a> {
         self.all.push(Client { socket, scanner, in_flight: VecDeque::new() });
     }
 
-    pub fn are_idle(&self) -> bool {
+    pub(crate) fn are_idle(&self) -> bool {
         self.idle.len() == self.all.len()
     }
 
-    pub fn reset_counters(&mut self) {
+    pub(crate) fn reset_counters(&mut self) {
         self.answered = 0;
         self.latencies.fill(Histogram::new(2));
     }
 
-    pub fn start(&mut self, world: &mut World, source: Source) {
+    pub(crate) fn start(&mut self, world: &mut World, source: Source) {
         self.source = source;
         for client in std::mem::take(&mut self.idle) {
             self.send(world, client);
@@ -104,7 +104,7 @@ impl<'a> Clients<'a> {
         self.on_arrival(world);
     }
 
-    pub fn on_arrival(&mut self, world: &mut World) {
+    pub(crate) fn on_arrival(&mut self, world: &mut World) {
         let Source::Open { per_second, is_shared } = self.source else { return };
         let request = self.draw(world.now_ns);
         if is_shared {
@@ -123,7 +123,7 @@ impl<'a> Clients<'a> {
         world.schedule(world.now_ns + (pause_s * 1e9).round() as u64, Event::Arrival);
     }
 
-    pub fn on_received(
+    pub(crate) fn on_received(
         &mut self,
         world: &mut World,
         client: usize,

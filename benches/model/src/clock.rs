@@ -13,12 +13,12 @@ thread_local! {
 }
 
 /// Processor time since the first call.
-pub fn used_ns() -> u64 {
+pub(crate) fn used_ns() -> u64 {
     CLOCK.with_borrow_mut(Clock::read)
 }
 
 /// Runs a turn that begins at a virtual time, and returns its processor time.
-pub fn time_turn(virtual_ns: u64, turn: impl FnOnce()) -> u64 {
+pub(crate) fn time_turn(virtual_ns: u64, turn: impl FnOnce()) -> u64 {
     CLOCK.with_borrow_mut(|clock| {
         (clock.turn_virtual_ns, clock.turn_used_ns) = (virtual_ns, clock.read())
     });
@@ -27,7 +27,7 @@ pub fn time_turn(virtual_ns: u64, turn: impl FnOnce()) -> u64 {
 }
 
 /// The virtual time within the current turn.
-pub fn virtual_ns() -> u64 {
+pub(crate) fn virtual_ns() -> u64 {
     CLOCK.with_borrow_mut(|clock| clock.read() - clock.turn_used_ns + clock.turn_virtual_ns)
 }
 

@@ -23,7 +23,7 @@ use crate::world::{Activity, CoreEvent, CoreInput, Event, Owner, World};
 const EPOCH_US: i64 = 1_700_000_000_000_000;
 
 #[derive(Clone, Copy, Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     pub user_ns: u64,
     pub kernel_ns: u64,
     pub poll_ns: u64,
@@ -53,7 +53,7 @@ struct Poll {
     is_awaited: bool,
 }
 
-pub struct Driver {
+pub(crate) struct Driver {
     pub counters: Counters,
     machine: Core,
     id: usize,
@@ -76,7 +76,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    pub fn start(world: &mut World, id: usize, machine: Core) -> Driver {
+    pub(crate) fn start(world: &mut World, id: usize, machine: Core) -> Driver {
         world.schedule(world.now_ns, Event::Core(id, CoreEvent::Enter));
         Driver {
             counters: Counters::default(),
@@ -97,7 +97,7 @@ impl Driver {
         }
     }
 
-    pub fn on_event(&mut self, world: &mut World, event: CoreEvent) -> Result<()> {
+    pub(crate) fn on_event(&mut self, world: &mut World, event: CoreEvent) -> Result<()> {
         match event {
             CoreEvent::Enter => self.enter(world),
             CoreEvent::Turn => self.turn(world),
@@ -126,7 +126,7 @@ impl Driver {
         Ok(())
     }
 
-    pub fn on_readable(&mut self, world: &mut World, conn: ConnId) {
+    pub(crate) fn on_readable(&mut self, world: &mut World, conn: ConnId) {
         self.completions.push_back(Completion::Readable(conn));
         world.wake(world.now_ns, self.id);
     }

@@ -26,21 +26,21 @@ use storage::replay::{Replayed, empty_shards};
 use crate::clock;
 use crate::options::{Mode, Options};
 
-pub const CLUSTER_NODES: usize = 3;
+pub(crate) const CLUSTER_NODES: usize = 3;
 const CLUSTER_ID: u128 = 1;
 const FIRST_PORT: u16 = 20_000;
 const UNLIMITED_BYTES: u64 = 1 << 48;
 
 /// A simulated address: the model opens no socket.
-pub fn address_of(node: usize) -> SocketAddr {
+pub(crate) fn address_of(node: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], FIRST_PORT + node as u16))
 }
 
-pub fn node_at(address: SocketAddr) -> usize {
+pub(crate) fn node_at(address: SocketAddr) -> usize {
     usize::from(address.port() - FIRST_PORT)
 }
 
-pub fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
+pub(crate) fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
     let (id, has_log) = (node as u64 + 1, options.mode != Mode::None);
     let nodes = (0..CLUSTER_NODES).map(|it| (NodeId(it as u64 + 1), address_of(it))).collect();
     let shard_count = options.shards.map_or(cores, usize::from);

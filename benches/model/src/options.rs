@@ -12,7 +12,7 @@ const LOADS: &str = "get,set,mget,mset,cache,sessions,rate-limiter,queues,queues
 
 /// Predicts Quoring's throughput and latency on many cores
 #[derive(Parser)]
-pub struct Options {
+pub(crate) struct Options {
     /// Cores per node
     #[arg(long, default_value = "1,2,16,64", value_delimiter = ',')]
     #[arg(value_parser = value_parser!(u16).range(1..=64))]
@@ -65,18 +65,18 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn has_archive(&self) -> bool {
+    pub(crate) fn has_archive(&self) -> bool {
         self.mode != Mode::None && !self.no_archive
     }
 
-    pub fn is_cluster(&self) -> bool {
+    pub(crate) fn is_cluster(&self) -> bool {
         matches!(self.mode, Mode::Cluster | Mode::Follower)
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub enum Mode {
+pub(crate) enum Mode {
     /// One node without persistence
     None,
     /// One node with `durability sync`
@@ -89,7 +89,7 @@ pub enum Mode {
 
 /// The defaults describe a datacenter NVMe drive, and a network within one zone.
 #[derive(Args, Clone, Copy, Serialize)]
-pub struct Hardware {
+pub(crate) struct Hardware {
     /// Latency of a durable write, after its turn in the disk's queue
     #[arg(long, default_value_t = 50)]
     pub disk_latency_us: u64,
@@ -107,7 +107,7 @@ pub struct Hardware {
 
 /// `benches/README.md` has the source of each default.
 #[derive(Args, Clone, Copy, Serialize)]
-pub struct Costs {
+pub(crate) struct Costs {
     /// Per turn
     #[arg(long, default_value_t = 500)]
     pub turn_ns: u64,

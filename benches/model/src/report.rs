@@ -16,7 +16,7 @@ const RUN_LATENCIES_MIN: f64 = 3.0;
 
 /// Processor times and counts are per request.
 #[derive(Default, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     pub load: String,
     pub cores: usize,
     pub offered_per_second: Option<f64>,
@@ -48,7 +48,7 @@ pub struct Row {
 }
 
 impl Row {
-    pub fn new(
+    pub(crate) fn new(
         workload: &Workload,
         clients: &Clients<'_>,
         cores: &[Counters],
@@ -87,7 +87,7 @@ impl Row {
     }
 
     /// Sets the ratios to earlier rows.
-    pub fn compare(&mut self, earlier: &[Row]) {
+    pub(crate) fn compare(&mut self, earlier: &[Row]) {
         let single_core =
             earlier.iter().chain([&*self]).find(|it| it.cores == 1 && it.load == self.load);
         self.ratio = single_core.map(|single_core| self.per_second / single_core.per_second);
@@ -96,7 +96,7 @@ impl Row {
         self.p99_ratio = first.map(|it| self.operations_p99_us[0].1 / it.operations_p99_us[0].1);
     }
 
-    pub fn print(&self) {
+    pub(crate) fn print(&self) {
         let Row { load, cores, per_second, cpu_us, user_us, kernel_us, virtual_ms, .. } = self;
         let Row { mesh_messages, turns, wake_ups, log_writes, p50_us, p99_us, .. } = self;
         let ratio = self.ratio.map_or("-".into(), |ratio| format!("{ratio:.2}"));
@@ -123,7 +123,7 @@ impl Row {
     }
 }
 
-pub fn print_header(options: &Options) {
+pub(crate) fn print_header(options: &Options) {
     println!("Model: {}", conditions(options).join("\n"));
     println!(
         "load          cores requests/s  ratio  CPU us   user kernel busy  max   mesh  turns  \
@@ -131,7 +131,7 @@ pub fn print_header(options: &Options) {
     );
 }
 
-pub fn json(options: &Options, rows: &[Row]) -> String {
+pub(crate) fn json(options: &Options, rows: &[Row]) -> String {
     let all = serde_json::json!({
         "source": "Model",
         "conditions": conditions(options),

@@ -11,9 +11,9 @@ use server_core::mesh::message::Message;
 
 use crate::options::{Costs, Hardware, Options};
 
-pub type CoreInput = Input<'static, Message, LogDone>;
+pub(crate) type CoreInput = Input<'static, Message, LogDone>;
 
-pub enum Event {
+pub(crate) enum Event {
     Core(usize, CoreEvent),
     /// Bytes reach a socket. No bytes: the other end has closed.
     Segment(usize, Vec<u8>),
@@ -21,7 +21,7 @@ pub enum Event {
     Arrival,
 }
 
-pub enum CoreEvent {
+pub(crate) enum CoreEvent {
     /// The core collects completions, or goes to sleep.
     Enter,
     /// The state machine runs.
@@ -36,7 +36,7 @@ pub enum CoreEvent {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Owner {
+pub(crate) enum Owner {
     /// Not yet accepted, or closed.
     #[default]
     Nobody,
@@ -47,7 +47,7 @@ pub enum Owner {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Activity {
+pub(crate) enum Activity {
     /// The core has an event of its own scheduled.
     #[default]
     Working,
@@ -56,7 +56,7 @@ pub enum Activity {
 }
 
 #[derive(Default)]
-pub struct Socket {
+pub(crate) struct Socket {
     pub owner: Owner,
     pub unread: Vec<u8>,
     pub is_paused: bool,
@@ -65,7 +65,7 @@ pub struct Socket {
     pub is_shut_down: bool,
 }
 
-pub struct World {
+pub(crate) struct World {
     pub now_ns: u64,
     pub cores_per_node: usize,
     pub costs: Costs,
@@ -85,7 +85,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(options: &Options, nodes: usize, cores_per_node: usize) -> World {
+    pub(crate) fn new(options: &Options, nodes: usize, cores_per_node: usize) -> World {
         World {
             // A core takes 0 for "never".
             now_ns: 1_000_000_000,
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    pub fn schedule(&mut self, at_ns: u64, event: Event) {
+    pub(crate) fn schedule(&mut self, at_ns: u64, event: Event) {
         assert!(at_ns >= self.now_ns, "an event cannot precede its cause");
         let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.slots.push(None);
@@ -116,14 +116,14 @@ impl World {
     }
 
     /// Advances the time to the next event.
-    pub fn next_event(&mut self) -> Option<Event> {
+    pub(crate) fn next_event(&mut self) -> Option<Event> {
         let Reverse((at_ns, _, slot)) = self.queue.pop()?;
         self.now_ns = at_ns;
         self.free_slots.push(slot);
         self.slots[slot].take()
     }
 
-    pub fn wake(&mut self, at_ns: u64, core: usize) {
+    pub(crate) fn wake(&mut self, at_ns: u64, core: usize) {
         let latency_ns = match std::mem::take(&mut self.activity[core]) {
             Activity::Working => return,
             Activity::Polling => 0,
@@ -133,7 +133,7 @@ impl World {
     }
 
     /// Whether a core's socket leads to a client or to another node.
-    pub fn port_of(&self, socket: usize) -> Port {
+    pub(crate) fn port_of(&self, socket: usize) -> Port {
         match self.sockets[socket ^ 1].owner {
             Owner::Client(_) | Owner::Operator => Port::Client,
             Owner::Core(..) | Owner::Nobody => Port::Peer,
@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Returns the caller's end of a new connection to a core.
-    pub fn connect(&mut self, owner: Owner, core: usize) -> usize {
+    pub(crate) fn connect(&mut self, owner: Owner, core: usize) -> usize {
         let socket = self.sockets.len();
         self.sockets.extend([Socket { owner, ..Socket::default() }, Socket::default()]);
         self.schedule(self.now_ns, Event::Core(core, CoreEvent::Accept(socket ^ 1)));
@@ -149,7 +149,7 @@ impl World {
     }
 
     /// Sending no bytes shuts this direction down.
-    pub fn send(&mut self, at_ns: u64, socket: usize, bytes: Vec<u8>) {
+    pub(crate) fn send(&mut self, at_ns: u64, socket: usize, bytes: Vec<u8>) {
         if !self.sockets[socket].is_shut_down {
             self.sockets[socket].is_shut_down = bytes.is_empty();
             self.schedule(
@@ -160,7 +160,7 @@ impl World {
     }
 
     /// Queues a write at a node's disk, and returns the time at which it is durable.
-    pub fn write(&mut self, at_ns: u64, node: usize, bytes: usize) -> u64 {
+    pub(crate) fn write(&mut self, at_ns: u64, node: usize, bytes: usize) -> u64 {
         let operation_ns = 1_000_000_000 / self.hardware.disk_writes_per_second;
         let transfer_ns = bytes as u64 * 1_000 / self.hardware.disk_mb_per_second;
         let free_ns = &mut self.disk_free_ns[node];

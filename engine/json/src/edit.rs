@@ -9,22 +9,22 @@ use crate::numbers::{self, Numbers};
 use crate::packed::{self, ARRAY, NUMBERS, OBJECT, require};
 use crate::value::{Elements, Text, Value};
 
-pub const SET: u8 = 0xf0;
+pub(crate) const SET: u8 = 0xf0;
 /// Followed by a packed value, this edit replaces or creates a document.
 pub const SET_ROOT: &[u8] = &[SET];
-pub const REMOVE: u8 = 0xf1;
-pub const SPLICE: u8 = 0xf2;
-pub const APPEND: u8 = 0xf3;
+pub(crate) const REMOVE: u8 = 0xf1;
+pub(crate) const SPLICE: u8 = 0xf2;
+pub(crate) const APPEND: u8 = 0xf3;
 
 #[derive(Clone, Copy)]
-pub struct Edit<'a> {
+pub(crate) struct Edit<'a> {
     pub steps: Steps<'a>,
     pub operation: Operation<'a>,
 }
 
 /// The byte strings are packed values.
 #[derive(Clone, Copy)]
-pub enum Operation<'a> {
+pub(crate) enum Operation<'a> {
     /// Replaces a value, or adds a member.
     Set(&'a [u8]),
     /// Removes a member or an element.
@@ -102,7 +102,7 @@ pub fn set_packed<'a>(
 
 impl<'a> Edit<'a> {
     #[inline]
-    pub fn take(bytes: &mut &'a [u8]) -> Result<Edit<'a>> {
+    pub(crate) fn take(bytes: &mut &'a [u8]) -> Result<Edit<'a>> {
         let mut rest = Steps(bytes);
         while rest.next().is_some() {}
         let steps = Steps(&bytes[..bytes.len() - rest.0.len()]);
@@ -122,12 +122,12 @@ impl<'a> Edit<'a> {
     }
 
     /// The operation, once no step remains.
-    pub fn arrived(self) -> Option<Operation<'a>> {
+    pub(crate) fn arrived(self) -> Option<Operation<'a>> {
         self.steps.0.is_empty().then_some(self.operation)
     }
 
     /// Appends the edited `value` to `out`.
-    pub fn rewrite(mut self, value: &[u8], out: &mut Vec<u8>) -> Result {
+    pub(crate) fn rewrite(mut self, value: &[u8], out: &mut Vec<u8>) -> Result {
         if let Some(step) = self.steps.next() {
             return self.rewrite_child(value, step, out).map(drop);
         }
@@ -148,7 +148,12 @@ impl<'a> Edit<'a> {
 
     /// Appends `container` to `out`, with the edit applied to its child at `step`. Returns the
     /// change in the number of children.
-    pub fn rewrite_child(self, container: &[u8], step: Step<'_>, out: &mut Vec<u8>) -> Result<i8> {
+    pub(crate) fn rewrite_child(
+        self,
+        container: &[u8],
+        step: Step<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<i8> {
         let (kind, body) = (packed::kind(container), packed::body(container));
         let found = match (kind, step, self.arrived()) {
             (_, Step::Index(index), Some(Operation::Remove)) => {
@@ -191,7 +196,7 @@ impl<'a> Edit<'a> {
 }
 
 /// Appends `array` to `out`, with `removed` elements replaced by those of `inserted`.
-pub fn splice(
+pub(crate) fn splice(
     array: &[u8],
     index: usize,
     removed: usize,

@@ -9,9 +9,9 @@ pub const TEXT_BYTES_MAX: usize = 512 << 20;
 
 pub const PATH_BYTES_MAX: usize = 128 << 10;
 /// Filters, parentheses and operators inside each other.
-pub const PATH_NESTING_MAX: usize = 64;
+pub(crate) const PATH_NESTING_MAX: usize = 64;
 /// The memory of the matches that a path holds at one time: about four million.
-pub const MATCHES_BYTES_MAX: usize = 256 << 20;
+pub(crate) const MATCHES_BYTES_MAX: usize = 256 << 20;
 pub const PATTERN_BYTES_MAX: usize = 4 << 10;
 pub(crate) const PATTERN_COMPILED_BYTES_MAX: usize = 2 << 20;
 pub(crate) const PATTERNS_CACHED_MAX: usize = 8;
@@ -19,9 +19,9 @@ pub(crate) const PATTERNS_CACHED_MAX: usize = 8;
 /// The steps that any command may take. A step visits one value, in 10 to 30 ns.
 pub const STEPS_BASE: usize = 10_000_000;
 /// Further steps for each byte of the command's arguments and documents.
-pub const STEPS_PER_BYTE: usize = 128;
+pub(crate) const STEPS_PER_BYTE: usize = 128;
 /// No command takes more steps than this.
-pub const STEPS_MAX: usize = 400_000_000;
+pub(crate) const STEPS_MAX: usize = 400_000_000;
 /// A command asks before it holds more memory than this.
 pub(crate) const UNASKED_BYTES_MAX: usize = 4 << 20;
 /// Parsing or printing this many bytes is one step.

@@ -49,10 +49,10 @@ impl Precision {
 
 /// The body of an unboxed array.
 #[derive(Clone, Copy, Debug)]
-pub struct Numbers<'a>(pub &'a [u8]);
+pub(crate) struct Numbers<'a>(pub &'a [u8]);
 
 impl<'a> Numbers<'a> {
-    pub fn is_valid(body: &[u8]) -> bool {
+    pub(crate) fn is_valid(body: &[u8]) -> bool {
         let Some((&format, data)) = body.split_first() else { return false };
         let is_finite = |bytes| widen(format, bits_of(bytes)).is_finite();
         (matches!(format, 1..F16) || matches!(format & !WHOLE, F16..=F64))
@@ -60,35 +60,35 @@ impl<'a> Numbers<'a> {
             && (format < F16 || data.chunks_exact(width(format)).all(is_finite))
     }
 
-    pub fn width(self) -> usize {
+    pub(crate) fn width(self) -> usize {
         width(self.0[0])
     }
 
-    pub fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         (self.0.len() - 1) / self.width()
     }
 
-    pub fn get(self, index: usize) -> Option<Number> {
+    pub(crate) fn get(self, index: usize) -> Option<Number> {
         let bytes = self.0[1..].get(index.checked_mul(self.width())?..)?.get(..self.width())?;
         Some(self.decode(bytes))
     }
 
-    pub fn elements(self) -> impl Iterator<Item = &'a [u8]> {
+    pub(crate) fn elements(self) -> impl Iterator<Item = &'a [u8]> {
         self.0[1..].chunks_exact(self.width())
     }
 
     #[inline]
-    pub fn decode(self, element: &[u8]) -> Number {
+    pub(crate) fn decode(self, element: &[u8]) -> Number {
         decode(self.0[0], bits_of(element))
     }
 
     /// Whether each element stands for the shortest decimal of its f32.
-    pub fn are_shortest(self) -> bool {
+    pub(crate) fn are_shortest(self) -> bool {
         self.0[0] & !WHOLE == F32_SHORT
     }
 
     /// The nearest f32 to each element.
-    pub fn floats(self) -> impl Iterator<Item = f32> + 'a {
+    pub(crate) fn floats(self) -> impl Iterator<Item = f32> + 'a {
         self.elements().map(move |bytes| match self.are_shortest() {
             true => f32::from_le_bytes(chunk(bytes)),
             false => self.decode(bytes).as_f64() as f32,
@@ -97,7 +97,7 @@ impl<'a> Numbers<'a> {
 }
 
 /// Appends elements in `format`. Returns false, after a partial write, if one does not fit.
-pub fn put_all(
+pub(crate) fn put_all(
     out: &mut Vec<u8>,
     format: u8,
     mut numbers: impl Iterator<Item = Option<Number>>,
@@ -109,7 +109,7 @@ pub fn put_all(
 }
 
 /// Closes the open array at `at`, and unboxes it if that loses nothing.
-pub fn close_array(out: &mut Vec<u8>, at: usize) {
+pub(crate) fn close_array(out: &mut Vec<u8>, at: usize) {
     if let Some(unboxed) = unbox(&out[at + LONG_HEAD_BYTES..]) {
         out.truncate(at);
         packed::open(out, NUMBERS);
@@ -119,7 +119,7 @@ pub fn close_array(out: &mut Vec<u8>, at: usize) {
 }
 
 /// Closes the open array at `at`. Rounds it if it has only numbers, and a float among them.
-pub fn close_rounded(out: &mut Vec<u8>, at: usize, precision: Precision) -> Result {
+pub(crate) fn close_rounded(out: &mut Vec<u8>, at: usize, precision: Precision) -> Result {
     let numbers = || packed::items(&out[at + LONG_HEAD_BYTES..]).map(packed::number);
     let has_float = numbers().any(|number| matches!(number, Some(Number::Float(_))));
     if !has_float || numbers().any(|number| number.is_none()) {
@@ -244,7 +244,7 @@ fn widen(format: u8, bits: u64) -> f64 {
     }
 }
 
-pub fn f16_to_f64(bits: u64) -> f64 {
+pub(crate) fn f16_to_f64(bits: u64) -> f64 {
     widen(F16, bits)
 }
 

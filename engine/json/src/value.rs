@@ -296,7 +296,7 @@ pub(crate) enum Elements<'a> {
 }
 
 impl<'a> Elements<'a> {
-    pub fn new(array: &'a [u8], index: usize) -> Elements<'a> {
+    pub(crate) fn new(array: &'a [u8], index: usize) -> Elements<'a> {
         let body = packed::body(array);
         match packed::kind(array) {
             NUMBERS => Elements::Unboxed(Numbers(body), index),

@@ -58,7 +58,12 @@ struct Fragment {
 
 impl Highlighting {
     /// Parses the arguments of HIGHLIGHT or SUMMARIZE.
-    pub fn parse(&mut self, schema: &Schema, option: &str, words: &mut Words<'_>) -> Result<()> {
+    pub(crate) fn parse(
+        &mut self,
+        schema: &Schema,
+        option: &str,
+        words: &mut Words<'_>,
+    ) -> Result<()> {
         let invalid = |_| format!("Bad arguments for {option}");
         let mut names = BTreeSet::new();
         if words.accept("FIELDS") {
@@ -81,7 +86,7 @@ impl Highlighting {
     }
 
     /// Refuses the requests whose fields could not be rewritten.
-    pub fn check(request: &Request) -> Result<()> {
+    pub(crate) fn check(request: &Request) -> Result<()> {
         let has_option = |name| request.schema.options.iter().any(|it| it == name);
         match () {
             () if request.highlighting.is_off() => Ok(()),

@@ -22,7 +22,7 @@ const VECTOR: usize = 1;
 pub(crate) const COMBINED: usize = 2;
 
 #[derive(Debug)]
-pub struct Hybrid {
+pub(crate) struct Hybrid {
     pub queries: [Request; 2],
     fusion: Fusion,
 }

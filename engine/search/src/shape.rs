@@ -72,7 +72,7 @@ struct Direction([f64; 3]);
 
 impl Shape {
     /// Parses the well-known text (WKT) of a point or a valid polygon.
-    pub fn parse(text: &[u8], is_flat: bool) -> Result<Shape> {
+    pub(crate) fn parse(text: &[u8], is_flat: bool) -> Result<Shape> {
         let invalid = |why: &str| format!("Invalid shape '{}': {why}", quote(text));
         let figure = Figure::parse(text).map_err(|why| invalid(&why))?;
         let [x_max, y_max] = if is_flat { [COORDINATE_MAX; 2] } else { [180.0, 90.0] };
@@ -94,7 +94,7 @@ impl Shape {
     }
 
     /// The memory beyond `size_of::<Shape>()`.
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.figure.point_count() * size_of::<Coord>()
     }
 
@@ -107,14 +107,14 @@ impl Shape {
 }
 
 impl ShapeQuery {
-    pub fn new(relation: Relation, shape: Shape) -> ShapeQuery {
+    pub(crate) fn new(relation: Relation, shape: Shape) -> ShapeQuery {
         let planar = shape.planar();
         let edges = if let Figure::Polygon(it) = &planar { Some(EdgeTree::new(it)) } else { None };
         ShapeQuery { relation, shape, planar, edges }
     }
 
     /// Whether `stored` has the relation to the query's shape. Adds the estimated time to `ns`.
-    pub fn matches(&self, stored: &Shape, ns: &mut usize) -> bool {
+    pub(crate) fn matches(&self, stored: &Shape, ns: &mut usize) -> bool {
         *ns += 50;
         match (self.shape.extent, stored.extent) {
             (Extent::Flat(a), Extent::Flat(b)) if a.intersects(&b) => {

@@ -18,15 +18,15 @@ use crate::source::{Document, Scalar, Source};
 use crate::vector::VectorField;
 use crate::{Budget, Result};
 
-pub struct Rng(pub u64);
+pub(crate) struct Rng(pub u64);
 
 impl Rng {
-    pub fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         self.0 = xxhash_rust::xxh3::xxh3_64(&self.0.to_le_bytes());
         self.0 as usize % bound
     }
 
-    pub fn vector(&mut self, len: usize) -> Vec<f32> {
+    pub(crate) fn vector(&mut self, len: usize) -> Vec<f32> {
         (0..len).map(|_| self.below(2000) as f32 / 1000.0 - 1.0).collect()
     }
 }

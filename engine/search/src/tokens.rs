@@ -4,10 +4,10 @@ use rphonetic::{DoubleMetaphone, Encoder};
 use rust_stemmers::{Algorithm, Stemmer};
 use smallvec::SmallVec;
 
-pub type Token = SmallVec<[u8; 16]>;
-pub type Language = Algorithm;
+pub(crate) type Token = SmallVec<[u8; 16]>;
+pub(crate) type Language = Algorithm;
 
-pub const LANGUAGES: &[(&str, Language)] = {
+pub(crate) const LANGUAGES: &[(&str, Language)] = {
     use Algorithm::*;
     &[
         ("arabic", Arabic),
@@ -32,15 +32,15 @@ pub const LANGUAGES: &[(&str, Language)] = {
 };
 
 /// The default of Lucene and Redis.
-pub const STOPWORDS: &str = "a an and are as at be but by for if in into is it no not of on or \
+pub(crate) const STOPWORDS: &str = "a an and are as at be but by for if in into is it no not of on or \
                              such that the their then there these they this to was will with";
 
-pub fn is_word_byte(byte: u8) -> bool {
+pub(crate) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'\\' | 0x80..)
 }
 
 /// Takes the word at the start of `text`, in lower case. A backslash escapes the next byte.
-pub fn take_word(text: &mut &[u8]) -> Token {
+pub(crate) fn take_word(text: &mut &[u8]) -> Token {
     let mut word = Token::new();
     while let [byte, rest @ ..] = *text
         && is_word_byte(*byte)
@@ -54,7 +54,7 @@ pub fn take_word(text: &mut &[u8]) -> Token {
     if word.is_ascii() { word } else { lowercase(&word) }
 }
 
-pub fn words(mut text: &[u8]) -> impl Iterator<Item = Token> {
+pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = Token> {
     let all = std::iter::from_fn(move || {
         text = &text[text.iter().position(|byte| is_word_byte(*byte))?..];
         Some(take_word(&mut text))
@@ -63,7 +63,7 @@ pub fn words(mut text: &[u8]) -> impl Iterator<Item = Token> {
 }
 
 /// Removes each backslash that escapes punctuation or a blank.
-pub fn unescape(mut text: &[u8]) -> Vec<u8> {
+pub(crate) fn unescape(mut text: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(text.len());
     while let Some(&byte) = text.split_off_first() {
         let is_special = |it: &&u8| it.is_ascii_punctuation() || it.is_ascii_whitespace();
@@ -80,7 +80,7 @@ pub fn lowercase(text: &[u8]) -> Token {
 }
 
 /// Unicode's full case folding, for sorting and grouping: `ß` becomes `ss`.
-pub fn fold_case(text: &[u8]) -> Token {
+pub(crate) fn fold_case(text: &[u8]) -> Token {
     map_letters(text, folded)
 }
 
@@ -106,24 +106,24 @@ fn map_letters<I: Iterator<Item = char>>(text: &[u8], map: impl Fn(char) -> I) -
 }
 
 /// The Double Metaphone code of a word's ASCII letters, after a capital that no word contains.
-pub fn phonetic_code(word: &[u8]) -> Option<Token> {
+pub(crate) fn phonetic_code(word: &[u8]) -> Option<Token> {
     let letters: String =
         word.iter().take(64).map(|it| char::from(*it)).filter(char::is_ascii_alphabetic).collect();
     let code = (letters.len() >= 3).then(|| DoubleMetaphone::default().encode(&letters))?;
     (!code.is_empty()).then(|| [b'P'].into_iter().chain(code.bytes()).collect())
 }
 
-pub fn is_phonetic_code(term: &[u8]) -> bool {
+pub(crate) fn is_phonetic_code(term: &[u8]) -> bool {
     term.starts_with(b"P")
 }
 
 /// As in Redis, an indexed word of under four bytes is its own stem.
-pub fn stem(word: &[u8], language: Language) -> Token {
+pub(crate) fn stem(word: &[u8], language: Language) -> Token {
     if word.len() < 4 { word.into() } else { query_stem(word, language) }
 }
 
 /// A query seeks the stem of a short word too: `fly` finds `flying`.
-pub fn query_stem(word: &[u8], language: Language) -> Token {
+pub(crate) fn query_stem(word: &[u8], language: Language) -> Token {
     match str::from_utf8(word) {
         Ok(word) if word.len() <= 64 => {
             Token::from_slice(Stemmer::create(language).stem(word).as_bytes())

@@ -3,10 +3,11 @@
 use crate::Result;
 use crate::words::Words;
 
-pub const SHARD_OPTIONS: [&str; 4] = ["ALLSHARDS", "SOMESHARDS", "CONSISTENT", "INCONSISTENT"];
+pub(crate) const SHARD_OPTIONS: [&str; 4] =
+    ["ALLSHARDS", "SOMESHARDS", "CONSISTENT", "INCONSISTENT"];
 const INFO_SCOPES: [&str; 3] = ["LOCAL", "PRIMARY", "CLUSTER"];
 
-pub fn skip_info_options(mut words: Words<'_>) -> Result<()> {
+pub(crate) fn skip_info_options(mut words: Words<'_>) -> Result<()> {
     while SHARD_OPTIONS.iter().chain(&INFO_SCOPES).any(|option| words.accept(option)) {}
     match words.0 {
         [] => Ok(()),

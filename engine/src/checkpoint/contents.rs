@@ -4,7 +4,7 @@
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::limits::DATABASE_COUNT;
 
-pub const FORMAT_VERSION: u8 = 1;
+pub(crate) const FORMAT_VERSION: u8 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {

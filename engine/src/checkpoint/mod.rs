@@ -24,12 +24,12 @@ pub mod references;
 mod tests;
 pub mod text;
 pub mod values;
-pub mod walker;
+pub(crate) mod walker;
 
 use std::ops::Range;
 
 pub use contents::Contents;
-pub use load::{LoadError, Loader};
+pub use load::Loader;
 pub use walker::Progress;
 use walker::Walker;
 

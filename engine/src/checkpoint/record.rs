@@ -6,7 +6,7 @@ use crate::system::Section;
 use crate::value::walk::Piece;
 
 pub const BEGIN: u8 = 8;
-pub const PIECE: u8 = 9;
+pub(crate) const PIECE: u8 = 9;
 pub const END: u8 = 10;
 const SYSTEM: u8 = 11;
 const REVISION: u8 = 12;
@@ -42,19 +42,19 @@ fn put_head(out: &mut Vec<u8>, kind: u8, head: Head<'_>) {
     put_bytes(out, head.key);
 }
 
-pub fn put_whole(out: &mut Vec<u8>, kind: u8, head: Head<'_>, content: &[u8]) {
+pub(crate) fn put_whole(out: &mut Vec<u8>, kind: u8, head: Head<'_>, content: &[u8]) {
     put_head(out, kind, head);
     put_bytes(out, content);
 }
 
-pub fn put_begin(out: &mut Vec<u8>, head: Head<'_>, id: u64, kind: u8, total: u64) {
+pub(crate) fn put_begin(out: &mut Vec<u8>, head: Head<'_>, id: u64, kind: u8, total: u64) {
     put_head(out, BEGIN, head);
     put_varint(out, id);
     out.push(kind);
     put_varint(out, total);
 }
 
-pub fn put_piece(out: &mut Vec<u8>, id: u64, piece: &Piece) {
+pub(crate) fn put_piece(out: &mut Vec<u8>, id: u64, piece: &Piece) {
     out.push(PIECE);
     put_varint(out, id);
     put_varint(out, piece.ordinal);
@@ -62,12 +62,12 @@ pub fn put_piece(out: &mut Vec<u8>, id: u64, piece: &Piece) {
     put_bytes(out, &piece.bytes);
 }
 
-pub fn put_end(out: &mut Vec<u8>, id: u64) {
+pub(crate) fn put_end(out: &mut Vec<u8>, id: u64) {
     out.push(END);
     put_varint(out, id);
 }
 
-pub fn put_system(out: &mut Vec<u8>, section: Section, name: &[u8], value: &[u8]) {
+pub(crate) fn put_system(out: &mut Vec<u8>, section: Section, name: &[u8], value: &[u8]) {
     put_whole(out, SYSTEM, Head { db: section as u16, expires_at_ms: None, key: name }, value);
 }
 
@@ -75,7 +75,7 @@ pub fn put_upstream(out: &mut Vec<u8>, position: &[u8]) {
     put_whole(out, SYSTEM, Head { db: UPSTREAM, expires_at_ms: None, key: b"" }, position);
 }
 
-pub fn put_revision(out: &mut Vec<u8>, revision: u64) {
+pub(crate) fn put_revision(out: &mut Vec<u8>, revision: u64) {
     out.push(REVISION);
     put_varint(out, revision);
 }

@@ -427,7 +427,11 @@ fn sample() -> (World, Contents, Vec<Vec<u8>>) {
     (world, contents, blocks)
 }
 
-fn try_load(world: &World, contents: &Contents, blocks: &[Vec<u8>]) -> Result<(), LoadError> {
+fn try_load(
+    world: &World,
+    contents: &Contents,
+    blocks: &[Vec<u8>],
+) -> Result<(), super::load::LoadError> {
     let hasher = Hasher64::new([5, 6, 7, 8]);
     let bytes = blocks.iter().map(|block| block.len() as u64).sum();
     let limits = world.settings.encoding;

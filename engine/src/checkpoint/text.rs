@@ -23,7 +23,7 @@ impl TextWalk {
     }
 
     /// The bytes from `offset` to `end` are about to be overwritten.
-    pub fn copy_before(&mut self, text: &[u8], offset: usize, end: usize) {
+    pub(crate) fn copy_before(&mut self, text: &[u8], offset: usize, end: usize) {
         let end = end.min(self.len);
         if offset >= end {
             return;
@@ -34,7 +34,7 @@ impl TextWalk {
         }
     }
 
-    pub fn next_piece(&mut self, text: &[u8]) -> Option<Piece> {
+    pub(crate) fn next_piece(&mut self, text: &[u8]) -> Option<Piece> {
         if let Some(piece) = self.copied.pop() {
             return Some(piece);
         }

@@ -52,7 +52,7 @@ struct ValueWalk {
     text: Option<TextWalk>,
 }
 
-pub struct Walker {
+pub(crate) struct Walker {
     index: u64,
     contents: Contents,
     /// Keys taken so far, by database.
@@ -83,7 +83,7 @@ pub struct Walker {
 }
 
 /// Data that the walk no longer needs, to be freed incrementally.
-pub enum Left {
+pub(crate) enum Left {
     Value(Value),
     Database(Database),
     Snapshot(Extension),
@@ -91,7 +91,7 @@ pub enum Left {
 
 impl Walker {
     /// Begins a walk over the databases as of log index `index`.
-    pub fn begin(index: u64, databases: &mut [Database], system: &Records) -> Walker {
+    pub(crate) fn begin(index: u64, databases: &mut [Database], system: &Records) -> Walker {
         let mut contents = Contents::default();
         for (db, database) in databases.iter_mut().enumerate() {
             contents.keys[db] = database.len() as u64;
@@ -120,29 +120,29 @@ impl Walker {
         }
     }
 
-    pub fn index(&self) -> u64 {
+    pub(crate) fn index(&self) -> u64 {
         self.index
     }
 
-    pub fn contents(&self) -> &Contents {
+    pub(crate) fn contents(&self) -> &Contents {
         &self.contents
     }
 
-    pub fn keys_taken(&self) -> u64 {
+    pub(crate) fn keys_taken(&self) -> u64 {
         self.taken.iter().sum()
     }
 
-    pub fn output(&mut self) -> &mut Output {
+    pub(crate) fn output(&mut self) -> &mut Output {
         &mut self.output
     }
 
     /// Memory of deleted data that the walk still needs.
-    pub fn kept_bytes(&self) -> usize {
+    pub(crate) fn kept_bytes(&self) -> usize {
         self.orphan_bytes + self.flushed.iter().map(Database::memory_bytes).sum::<usize>()
     }
 
     /// Whether the whole snapshot was written.
-    pub fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         !self.broken
             && !self.stored.is_waiting()
             && self.taken == self.contents.keys
@@ -153,12 +153,12 @@ impl Walker {
     }
 
     /// Bytes of work forced by writes since the last slice or call.
-    pub fn take_forced_bytes(&mut self) -> usize {
+    pub(crate) fn take_forced_bytes(&mut self) -> usize {
         std::mem::take(&mut self.work)
     }
 
     /// Does about `budget_bytes` of work. Appends data that can be freed to `left`.
-    pub fn slice(
+    pub(crate) fn slice(
         &mut self,
         databases: &mut [Database],
         limits: &EncodingLimits,
@@ -294,7 +294,7 @@ impl Walker {
 
     /// Call before changing a key.
     #[cold]
-    pub fn before_change(&mut self, database: &mut Database, hash: u64, key: &[u8]) {
+    pub(crate) fn before_change(&mut self, database: &mut Database, hash: u64, key: &[u8]) {
         let Some(origin) = database.checkpoint_db else { return };
         database.table.main.visit_before(hash, key, |entry| self.take(origin, entry));
     }
@@ -396,7 +396,7 @@ impl Walker {
     }
 
     /// Part of a string is about to be overwritten.
-    pub fn before_patch(
+    pub(crate) fn before_patch(
         &mut self,
         database: &Database,
         key: &[u8],
@@ -412,7 +412,7 @@ impl Walker {
     }
 
     /// Retains a deleted value that is not fully written, or else returns it.
-    pub fn keep(&mut self, database: &Database, key: &[u8], value: Value) -> Option<Value> {
+    pub(crate) fn keep(&mut self, database: &Database, key: &[u8], value: Value) -> Option<Value> {
         let Some(origin) = database.checkpoint_db else { return Some(value) };
         match self.walks[usize::from(origin)].remove(key) {
             Some(walk) => {
@@ -424,7 +424,7 @@ impl Walker {
         }
     }
 
-    pub fn rename(&mut self, database: &Database, from: &[u8], to: &[u8]) {
+    pub(crate) fn rename(&mut self, database: &Database, from: &[u8], to: &[u8]) {
         let Some(origin) = database.checkpoint_db else { return };
         let walks = &mut self.walks[usize::from(origin)];
         if let Some(walk) = walks.remove(from) {
@@ -434,7 +434,7 @@ impl Walker {
 
     /// Writes the rest of a value that is leaving its database or shard. This is not sliced, since
     /// the move logs the whole value anyway.
-    pub fn settle(
+    pub(crate) fn settle(
         &mut self,
         database: &Database,
         key: &[u8],
@@ -448,7 +448,7 @@ impl Walker {
     }
 
     /// Retains a flushed database that is not fully written, or else returns it.
-    pub fn keep_database(&mut self, database: Database) -> Option<Database> {
+    pub(crate) fn keep_database(&mut self, database: Database) -> Option<Database> {
         if database.checkpoint_db.is_some_and(|origin| origin >= self.database) {
             self.flushed.push(database);
             return None;
@@ -457,7 +457,7 @@ impl Walker {
     }
 
     /// Ends the walk, finished or not.
-    pub fn end(self, databases: &mut [Database], limits: &EncodingLimits) -> Vec<Left> {
+    pub(crate) fn end(self, databases: &mut [Database], limits: &EncodingLimits) -> Vec<Left> {
         let mut flushed = self.flushed;
         for (origin, walks) in self.walks.into_iter().enumerate() {
             for (key, _) in walks {

@@ -60,7 +60,7 @@ pub fn bitfield_ro(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// BITFIELD only reads if it has nothing except GET and OVERFLOW.
-pub fn key_flags(args: Args<'_>) -> KeyFlags {
+pub(crate) fn key_flags(args: Args<'_>) -> KeyFlags {
     let mut at = 2;
     while at < args.len() && (args.is(at, "get") || args.is(at, "overflow")) {
         at += if args.is(at, "get") { 3 } else { 2 };

@@ -37,7 +37,7 @@ struct Options {
 
 const DEFAULTS: Options = Options { error_rate: 0.01, capacity: 100, expansion: 2, scales: true };
 
-pub fn reserve(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn reserve(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, options) = (call.args.at(1), parse_reserve(call.args)?);
     require(call.space.peek_extension(key, &TYPE)?.is_none(), "ERR item exists")?;
     let filter = options.filter(call.space.settings)?;
@@ -66,16 +66,16 @@ fn parse_reserve(args: Args<'_>) -> Result<Options, CommandError> {
     Ok(Options { error_rate, capacity, expansion, scales })
 }
 
-pub fn add(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn add(call: &mut Call<'_, '_>) -> CommandResult {
     add_items(call, 2, Some(DEFAULTS))?.1
 }
 
-pub fn madd(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn madd(call: &mut Call<'_, '_>) -> CommandResult {
     add_many(call, 2, Some(DEFAULTS))
 }
 
 /// As in Redis, the first letters of an option identify it.
-pub fn insert(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn insert(call: &mut Call<'_, '_>) -> CommandResult {
     let mut options = DEFAULTS;
     let mut creates = true;
     let mut words = call.args.iter_from(2);
@@ -180,7 +180,7 @@ fn add_item(
 }
 
 /// As in Redis, a key of another type contains nothing.
-pub fn exists(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn exists(call: &mut Call<'_, '_>) -> CommandResult {
     let filter = call.space.extension(call.args.at(1), &TYPE).ok().flatten().map(Filter::of);
     call.bound.admit(filter.map_or(0, |filter| work(filter, call.args.len() - 2)))?;
     for item in call.args.iter_from(2) {
@@ -189,18 +189,18 @@ pub fn exists(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn mexists(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn mexists(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.array(call.args.len() - 2);
     exists(call)
 }
 
-pub fn card(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn card(call: &mut Call<'_, '_>) -> CommandResult {
     let filter = call.space.extension(call.args.at(1), &TYPE)?.map(Filter::of);
     call.reply.integer(filter.map_or(0, |filter| filter.sum(|shape| shape.items)) as i64);
     Ok(())
 }
 
-pub fn info(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn info(call: &mut Call<'_, '_>) -> CommandResult {
     /// The overhead that Redis includes in the size.
     const FILTER_BYTES: u64 = 32;
     const LAYER_BYTES: u64 = 64;
@@ -235,7 +235,7 @@ pub fn info(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn debug(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn debug(call: &mut Call<'_, '_>) -> CommandResult {
     let filter = existing(&mut call.space, call.args.at(1))?;
     call.reply.array(1 + filter.layers.len());
     call.reply.bulk(format!("size:{}", filter.sum(|shape| shape.items)).as_bytes());
@@ -262,7 +262,7 @@ fn format_rate(rate: f64) -> String {
     }
 }
 
-pub fn scandump(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn scandump(call: &mut Call<'_, '_>) -> CommandResult {
     let filter = existing(&mut call.space, call.args.at(1))?;
     let iterator = integer(call.args.at(2), "Second argument must be numeric")?;
     let (next, bytes) = encoding::chunk(filter, iterator).unwrap_or_default();
@@ -272,7 +272,7 @@ pub fn scandump(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn loadchunk(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn loadchunk(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, bytes) = (call.args.at(1), call.args.at(3));
     let iterator = integer(call.args.at(2), "ERR Second argument must be numeric")?;
     call.bound.admit(bytes.len() / STRING_ELEMENT_BYTES)?;

@@ -107,13 +107,13 @@ pub struct Block {
 
 impl Block {
     /// Waits until any of the keys is non-empty.
-    pub fn for_any(keys: Vec<usize>, count_at: Option<usize>, timeout_ms: u64) -> Block {
+    pub(crate) fn for_any(keys: Vec<usize>, count_at: Option<usize>, timeout_ms: u64) -> Block {
         let (served_by, in_transaction) = (ServedBy::AnyKey { count_at }, NothingReply::NullArray);
         Block { keys, served_by, timeout_ms, in_transaction, readings: Vec::new(), resolved: None }
     }
 
     /// Reads all of several streams as soon as one has entries.
-    pub fn for_streams(
+    pub(crate) fn for_streams(
         keys: std::ops::Range<usize>,
         readings: Vec<Reading>,
         timeout_ms: u64,
@@ -169,7 +169,7 @@ impl WorkBound {
         WorkBound { elements_max: usize::MAX, is_exceeded: false, shared_bytes_min: usize::MAX };
 
     /// Checks the limit by counting `elements`, unless `upper_bound` already fits.
-    pub fn admit_counted<I: Iterator>(
+    pub(crate) fn admit_counted<I: Iterator>(
         &mut self,
         upper_bound: usize,
         elements: impl FnOnce() -> I,
@@ -240,7 +240,7 @@ pub fn run(handler: Handler, is_read: bool, call: &mut Call<'_, '_>) -> bool {
 
 /// Runs a read. A long reply is measured before it is allocated. If it fits the limit, the handler
 /// runs again with the same random choices and without counting a second access.
-pub fn run_read(handler: Handler, call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn run_read(handler: Handler, call: &mut Call<'_, '_>) -> CommandResult {
     let (start, rng) = (call.reply.position(), call.rng.clone());
     call.reply.copy_up_to(start + REPLY_UNMEASURED_BYTES_MAX);
     handler(call)?;
@@ -270,7 +270,7 @@ fn read_again(handler: Handler, call: &mut Call<'_, '_>, start: usize, rng: Rng)
 }
 
 /// Refuses a reply that has become too long.
-pub fn check_reply_length(reply: &Reply<'_>) -> CommandResult {
+pub(crate) fn check_reply_length(reply: &Reply<'_>) -> CommandResult {
     let length = reply.position() + reply.left_out_bytes();
     if length > REPLY_BYTES_MAX { Err(reply_too_long(length)) } else { Ok(()) }
 }

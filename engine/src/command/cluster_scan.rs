@@ -12,7 +12,7 @@ use crate::slot::{first_slot_of, shard_of_slot, slot_of};
 
 const INVALID: CommandError = CommandError::new("ERR Invalid cursor");
 
-pub fn clusterscan(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn clusterscan(call: &mut Call<'_, '_>) -> CommandResult {
     check_enabled(call)?;
     let (cursor, count) = (call.args.at(1), call.space.shards.count());
     let options = parse_options(call.args, 2, Scanned::Cluster)?;

@@ -86,7 +86,7 @@ pub fn delex(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// DELEX looks at the value only for a condition.
-pub fn delex_key_flags(args: Args<'_>) -> KeyFlags {
+pub(crate) fn delex_key_flags(args: Args<'_>) -> KeyFlags {
     if args.len() > 2 { &["RW", "DELETE"] } else { &["RM", "DELETE"] }
 }
 

@@ -83,7 +83,7 @@ pub fn digest(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn digest_value(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn digest_value(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     call.reply.array(args.len() - 2);
     for key in args.iter_from(2) {
@@ -137,7 +137,7 @@ fn digest_in_memory(shard: &crate::keyspace::Shard, db: u16) -> Digest {
     sum
 }
 
-pub fn populate(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn populate(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     if args.len() > 5 {
         return Err(SYNTAX);

@@ -7,7 +7,7 @@ use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
 use crate::keyspace::ValueRef;
 use crate::limits::DATABASE_COUNT;
 use crate::number;
-pub use crate::types::value::encoding_of;
+pub(crate) use crate::types::value::encoding_of;
 
 pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
     call.bound.admit(call.space.elements_to_save(call.args.iter_from(1)))?;
@@ -43,7 +43,7 @@ pub fn touch(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn type_(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn type_(call: &mut Call<'_, '_>) -> CommandResult {
     let name = type_of(call.space.peek(call.args.at(1)));
     call.reply.simple(name);
     Ok(())
@@ -124,7 +124,7 @@ pub fn copy(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn move_(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn move_(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, from) = (call.args.at(1), call.space.db());
     let db = parse::database(call.args.at(2))?;
     if db == from {
@@ -140,7 +140,7 @@ pub fn move_(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn object_encoding(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn object_encoding(call: &mut Call<'_, '_>) -> CommandResult {
     let Some(entry) = call.space.peek(call.args.at(2)) else {
         call.reply.null();
         return Ok(());
@@ -150,7 +150,7 @@ pub fn object_encoding(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn object_refcount(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn object_refcount(call: &mut Call<'_, '_>) -> CommandResult {
     if call.space.peek(call.args.at(2)).is_some() {
         call.reply.integer(1);
     } else {
@@ -164,7 +164,7 @@ fn access_of(call: &mut Call<'_, '_>) -> Option<u32> {
     call.space.access_of(call.args.at(2))
 }
 
-pub fn object_idletime(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn object_idletime(call: &mut Call<'_, '_>) -> CommandResult {
     let clock = call.space.access_clock();
     match access_of(call) {
         Some(access) if clock.frequency(access).is_some() => return Err(IDLE_TIME_NOT_TRACKED),
@@ -174,7 +174,7 @@ pub fn object_idletime(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn object_freq(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn object_freq(call: &mut Call<'_, '_>) -> CommandResult {
     let clock = call.space.access_clock();
     match access_of(call) {
         Some(access) => match clock.frequency(access) {

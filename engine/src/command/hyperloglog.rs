@@ -144,7 +144,7 @@ pub fn pfdebug(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// Checks on this processor that both forms keep their registers and estimate within 5 %.
-pub fn pfselftest(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn pfselftest(call: &mut Call<'_, '_>) -> CommandResult {
     for (count, sparse_bytes_max) in [(10, 100), (500, 3000), (500, 0), (100_000_i64, 0)] {
         let observed = (0..count).map(|element| observe(&element.to_le_bytes()));
         let mut expected = [0; REGISTER_COUNT];

@@ -22,7 +22,7 @@ struct Options<'a> {
     keeps_expiry: bool,
 }
 
-pub fn increx(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn increx(call: &mut Call<'_, '_>) -> CommandResult {
     let options = parse_options(call.args)?;
     match options.by_float {
         Some(by) => increment(call, by, &options),

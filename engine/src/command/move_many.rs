@@ -18,14 +18,14 @@ use crate::number::parse_i64;
 use crate::value::List;
 use crate::value::list::End;
 
-pub fn lmovem(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn lmovem(call: &mut Call<'_, '_>) -> CommandResult {
     if !ListMove::parse(call.args, 5)?.run(call)? {
         call.reply.null_array();
     }
     Ok(())
 }
 
-pub fn blmovem(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn blmovem(call: &mut Call<'_, '_>) -> CommandResult {
     let request = ListMove::parse(call.args, 6)?;
     let timeout_ms = parse_timeout(call.args.at(5), call.space.now_ms())?;
     if !request.run(call)? {
@@ -38,7 +38,7 @@ pub fn blmovem(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn zmove(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn zmove(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let scores = match args.is(3, "byscore") {
         true if args.len() >= 6 => Some((score_bound(args.at(4))?, score_bound(args.at(5))?)),
@@ -67,7 +67,7 @@ pub fn zmove(call: &mut Call<'_, '_>) -> CommandResult {
     move_members(call, &members)
 }
 
-pub fn zmovemember(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn zmovemember(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let list_at = (3..args.len() - 1).find(|at| args.is(*at, "members")).ok_or(SYNTAX)?;
     let end = list_at + 2 + parse_count(args.at(list_at + 1))?;

@@ -89,7 +89,7 @@ impl Shards {
     }
 
     /// Loads the values that a command needs. Blocks.
-    pub fn load_for_command(
+    pub(crate) fn load_for_command(
         &mut self,
         db: u16,
         spec: &CommandSpec,

@@ -5,31 +5,31 @@ use std::collections::BTreeMap;
 use smallvec::{SmallVec, smallvec};
 
 /// Offsets and the bytes that belong there, in ascending order.
-pub type Patches = SmallVec<[(usize, SmallVec<[u8; 16]>); 2]>;
+pub(super) type Patches = SmallVec<[(usize, SmallVec<[u8; 16]>); 2]>;
 
 /// A string as it will be after the changes. It reads as zeros beyond its end.
-pub struct Overlay<'a> {
+pub(super) struct Overlay<'a> {
     base: &'a [u8],
     changed: BTreeMap<usize, u8>,
 }
 
 impl<'a> Overlay<'a> {
-    pub fn new(base: &'a [u8]) -> Overlay<'a> {
+    pub(super) fn new(base: &'a [u8]) -> Overlay<'a> {
         Overlay { base, changed: BTreeMap::new() }
     }
 
-    pub fn get(&self, at: usize) -> u8 {
+    pub(super) fn get(&self, at: usize) -> u8 {
         self.changed.get(&at).or(self.base.get(at)).copied().unwrap_or(0)
     }
 
     /// A byte beyond the end makes the string longer, even a zero.
-    pub fn set(&mut self, at: usize, byte: u8) {
+    pub(super) fn set(&mut self, at: usize, byte: u8) {
         if at >= self.base.len() || self.get(at) != byte {
             self.changed.insert(at, byte);
         }
     }
 
-    pub fn into_patches(self) -> Patches {
+    pub(crate) fn into_patches(self) -> Patches {
         let mut patches = Patches::new();
         for (at, byte) in self.changed {
             match patches.last_mut() {

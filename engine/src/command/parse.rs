@@ -40,7 +40,7 @@ impl TimeForm {
     pub const EXAT: TimeForm = TimeForm { seconds: true, absolute: true };
     pub const PXAT: TimeForm = TimeForm { seconds: false, absolute: true };
 
-    pub fn from_option(word: &[u8]) -> Option<TimeForm> {
+    pub(crate) fn from_option(word: &[u8]) -> Option<TimeForm> {
         [("ex", TimeForm::EX), ("px", TimeForm::PX), ("exat", TimeForm::EXAT), ("pxat", Self::PXAT)]
             .into_iter()
             .find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()))
@@ -55,7 +55,7 @@ impl TimeForm {
 }
 
 /// A time that must be positive, as SET and GETEX take it.
-pub fn positive_time(
+pub(crate) fn positive_time(
     text: &[u8],
     form: TimeForm,
     now_ms: i64,

@@ -70,7 +70,7 @@ pub fn distinct<T: Clone + Eq + Hash>(
 }
 
 /// How many of `len` elements a count asks for.
-pub fn picks(count: i64, len: usize) -> usize {
+pub(crate) fn picks(count: i64, len: usize) -> usize {
     let picks = count.unsigned_abs() as usize;
     if count < 0 { picks } else { picks.min(len) }
 }

@@ -7,7 +7,6 @@ use super::{glob, spread_scan};
 use crate::args::Args;
 use crate::error::{CommandError, CommandResult, INVALID_CURSOR, SYNTAX};
 use crate::keyspace::{Entry, Shard, Shards};
-use crate::limits::DATABASE_COUNT;
 use crate::number::{parse_i64, parse_u64};
 use crate::settings::Settings;
 use crate::slot::{first_slot_of, shard_of_slot};
@@ -168,13 +167,6 @@ pub(super) fn encode_cursor(shards: &Shards, (shard, position): (usize, u64)) ->
     }
 }
 
-/// The shards after `first` that a SCAN may continue into. If the shards held by this core have
-/// fewer keys than COUNT, that is all later shards, so a small database fits one reply. Otherwise
-/// it is the consecutive held shards, or none if `first` is not held.
-pub fn further_shards(shards: &Shards, first: usize, args: Args<'_>) -> std::ops::Range<usize> {
-    further_shards_in(shards, 0..DATABASE_COUNT as u16, first, args)
-}
-
 /// As [`further_shards`], but only the keys of these databases count.
 pub fn further_shards_in(
     shards: &Shards,
@@ -248,7 +240,7 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// The reply of every scan: the next cursor and the elements.
-pub fn write_scan<'k>(
+pub(crate) fn write_scan<'k>(
     call: &mut Call<'_, '_>,
     next: u64,
     elements: impl ExactSizeIterator<Item = &'k [u8]>,
@@ -346,6 +338,6 @@ fn random_visible_key(call: &mut Call<'_, '_>) -> Result<Option<Box<[u8]>>, Comm
     Ok(picked)
 }
 
-pub fn type_of(entry: Option<&Entry>) -> &'static str {
+pub(crate) fn type_of(entry: Option<&Entry>) -> &'static str {
     entry.map_or("none", Entry::type_name)
 }

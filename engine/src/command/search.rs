@@ -90,7 +90,7 @@ pub fn define(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// FT.DROP deletes an index together with its documents.
-pub fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
     if call.space.shards.are_spread() {
         return Err(CommandError::new(
             "DD is not supported while leaders are spread: delete the keys separately",
@@ -137,7 +137,7 @@ pub fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// As in Redis, a flush of database 0 drops the indexes.
-pub fn drop_all(space: &mut Space<'_>) -> CommandResult {
+pub(crate) fn drop_all(space: &mut Space<'_>) -> CommandResult {
     let settings = space.settings;
     let Some(system_shard) = space.scoped_shards().find(|shard| shard.id() == SYSTEM_SHARD) else {
         return Ok(());
@@ -182,7 +182,7 @@ pub fn list(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn list_aliases(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn list_aliases(call: &mut Call<'_, '_>) -> CommandResult {
     let catalog = &call.space.settings.catalog;
     call.reply.map(catalog.aliases().count());
     catalog.aliases().flat_map(<[_; 2]>::from).for_each(|name| call.reply.bulk(name));
@@ -318,7 +318,7 @@ pub(crate) fn scan_all(
     Ok(all)
 }
 
-pub fn dump_dictionary(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn dump_dictionary(call: &mut Call<'_, '_>) -> CommandResult {
     let (table, owner) = (&call.space.settings.catalog.table, call.args.at(1));
     let set = PairSet { table, kind: DICTIONARY, owner };
     call.bound.admit(set.pairs().take(call.bound.elements_max.saturating_add(1)).count())?;
@@ -330,7 +330,7 @@ pub fn dump_dictionary(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn dump_synonyms(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn dump_synonyms(call: &mut Call<'_, '_>) -> CommandResult {
     let catalog = &call.space.settings.catalog;
     let schema =
         catalog.find(call.args.at(1)).ok_or(CommandError::new(crate::search::catalog::UNKNOWN))?;

@@ -17,31 +17,31 @@ enum Operation {
     Difference,
 }
 
-pub fn sinter(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn sinter(call: &mut Call<'_, '_>) -> CommandResult {
     reply_combined(call, Operation::Intersection)
 }
 
-pub fn sunion(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn sunion(call: &mut Call<'_, '_>) -> CommandResult {
     reply_combined(call, Operation::Union)
 }
 
-pub fn sdiff(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn sdiff(call: &mut Call<'_, '_>) -> CommandResult {
     reply_combined(call, Operation::Difference)
 }
 
-pub fn sinterstore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn sinterstore(call: &mut Call<'_, '_>) -> CommandResult {
     store_combined(call, Operation::Intersection)
 }
 
-pub fn sunionstore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn sunionstore(call: &mut Call<'_, '_>) -> CommandResult {
     store_combined(call, Operation::Union)
 }
 
-pub fn sdiffstore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn sdiffstore(call: &mut Call<'_, '_>) -> CommandResult {
     store_combined(call, Operation::Difference)
 }
 
-pub fn sintercard(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn sintercard(call: &mut Call<'_, '_>) -> CommandResult {
     count_combined(call, Operation::Intersection)
 }
 

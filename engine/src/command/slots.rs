@@ -28,7 +28,7 @@ pub fn count_keys(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn get_keys(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn get_keys(call: &mut Call<'_, '_>) -> CommandResult {
     check_enabled(call)?;
     let (slot, count_max) = (integer(call.args.at(2))?, integer(call.args.at(3))?);
     let (Some(slot), Ok(count_max)) = (as_slot(slot), usize::try_from(count_max)) else {
@@ -43,7 +43,7 @@ pub fn get_keys(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn slot_stats(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn slot_stats(call: &mut Call<'_, '_>) -> CommandResult {
     check_enabled(call)?;
     let args = call.args;
     let (slots, order) = if args.is(2, "slotsrange") && args.len() == 5 {

@@ -48,7 +48,7 @@ fn run(call: &mut Call<'_, '_>, may_store: bool) -> CommandResult {
 }
 
 /// Whether this SORT or SORT_RO reads keys that its arguments do not name.
-pub fn reads_other_keys(args: Args<'_>) -> bool {
+pub(crate) fn reads_other_keys(args: Args<'_>) -> bool {
     let reads = |pattern: &&[u8]| {
         matches!(Pattern::parse(pattern), Pattern::Key { .. } | Pattern::Field { .. })
     };
@@ -75,7 +75,7 @@ pub fn option_with_pattern(args: Args<'_>) -> Option<&'static str> {
 }
 
 /// The position of the destination: after the last STORE that is not an option's value.
-pub fn store_position(args: Args<'_>) -> Option<usize> {
+pub(crate) fn store_position(args: Args<'_>) -> Option<usize> {
     let (mut at, mut found) = (2, None);
     while at < args.len() {
         let values = match at {

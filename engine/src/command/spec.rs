@@ -17,7 +17,7 @@ pub mod flag {
     pub const BLOCKING: u32 = 1 << 6;
     pub const LOADING: u32 = 1 << 7;
     pub const STALE: u32 = 1 << 8;
-    pub const SKIP_MONITOR: u32 = 1 << 9;
+    pub(crate) const SKIP_MONITOR: u32 = 1 << 9;
     pub const SKIP_SLOWLOG: u32 = 1 << 10;
     pub const ASKING: u32 = 1 << 11;
     pub const FAST: u32 = 1 << 12;
@@ -25,7 +25,7 @@ pub mod flag {
     pub const MAY_REPLICATE: u32 = 1 << 14;
     pub const NO_MANDATORY_KEYS: u32 = 1 << 15;
     pub const PROTECTED: u32 = 1 << 16;
-    pub const NO_ASYNC_LOADING: u32 = 1 << 17;
+    pub(crate) const NO_ASYNC_LOADING: u32 = 1 << 17;
     pub const NO_MULTI: u32 = 1 << 18;
     pub const ALLOW_BUSY: u32 = 1 << 19;
 
@@ -37,13 +37,13 @@ pub mod flag {
     /// Edits the system keyspace, so it must hold shard 0.
     pub const SYSTEM: u32 = 1 << 22;
     /// The reply is a status, a number or an id, whatever the keys hold.
-    pub const BRIEF: u32 = 1 << 23;
+    pub(crate) const BRIEF: u32 = 1 << 23;
     /// As `BRIEF`, unless GET is among the options after key and value.
-    pub const BRIEF_WITHOUT_GET: u32 = 1 << 24;
+    pub(crate) const BRIEF_WITHOUT_GET: u32 = 1 << 24;
     /// Runs immediately inside MULTI, without being queued.
     pub const UNQUEUED: u32 = 1 << 25;
     /// Allowed to a subscriber that speaks RESP2.
-    pub const WHILE_SUBSCRIBED: u32 = 1 << 26;
+    pub(crate) const WHILE_SUBSCRIBED: u32 = 1 << 26;
     /// Switches replies off or on.
     pub const SETS_REPLY_MODE: u32 = 1 << 27;
     /// Counts as an access even after CLIENT NO-TOUCH.
@@ -191,11 +191,11 @@ impl KeySpec {
         KeySpec { begin: Begin::Keyword(keyword, from), ..KeySpec::rest(0) }
     }
 
-    pub const fn sort_target() -> KeySpec {
+    pub(crate) const fn sort_target() -> KeySpec {
         KeySpec::new(Begin::Unknown, Find::SortTarget)
     }
 
-    pub const fn geo_target(keyword: &'static str, from: i32) -> KeySpec {
+    pub(crate) const fn geo_target(keyword: &'static str, from: i32) -> KeySpec {
         KeySpec { begin: Begin::Keyword(keyword, from), is_geo_target: true, ..KeySpec::one(0) }
     }
 
@@ -207,12 +207,12 @@ impl KeySpec {
         KeySpec { note: Some(note), ..self }
     }
 
-    pub const fn flags_by(self, flags_by: fn(Args<'_>) -> KeyFlags) -> KeySpec {
+    pub(crate) const fn flags_by(self, flags_by: fn(Args<'_>) -> KeyFlags) -> KeySpec {
         KeySpec { flags_by: Some(flags_by), ..self }
     }
 
     /// The flags that hold for this call.
-    pub fn flags_for(&self, args: Args<'_>) -> KeyFlags {
+    pub(crate) fn flags_for(&self, args: Args<'_>) -> KeyFlags {
         self.flags_by.map_or(self.flags, |flags_by| flags_by(args))
     }
 }
@@ -237,7 +237,7 @@ pub fn first_word(_: Args<'_>) -> Option<usize> {
     Some(1)
 }
 
-pub fn last_word(args: Args<'_>) -> Option<usize> {
+pub(crate) fn last_word(args: Args<'_>) -> Option<usize> {
     Some(args.len() - 1)
 }
 

@@ -166,7 +166,7 @@ fn time_option(args: Args<'_>, at: usize, before: Option<(TimeForm, usize)>) -> 
 }
 
 /// SET reads the old value only if it is asked to.
-pub fn set_key_flags(args: Args<'_>) -> KeyFlags {
+pub(crate) fn set_key_flags(args: Args<'_>) -> KeyFlags {
     match parse_set_options(args, 3).unwrap_or_default() {
         SetOptions { return_old: true, .. } => &["RW", "ACCESS", "UPDATE"],
         SetOptions { comparison: Some(_), .. } => &["RW", "UPDATE"],

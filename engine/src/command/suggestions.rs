@@ -29,7 +29,7 @@ struct GetOptions {
 }
 
 /// As in Redis, an empty or long text is ignored, and a payload stays until it is replaced.
-pub fn add(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn add(call: &mut Call<'_, '_>) -> CommandResult {
     let (text, (increments, payload)) = (call.args.at(2), parse_add(call.args)?);
     let score = parse_f64(call.args.at(3)).ok_or(INVALID_SCORE)? as f32;
     let len = call.space.edit_extension(call.args.at(1), &TYPE, Missing::Create, |editor| {
@@ -75,7 +75,7 @@ fn parse_add(args: Args<'_>) -> Result<(bool, &[u8]), CommandError> {
     }
 }
 
-pub fn delete(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let text = call.args.at(2);
     let deleted = call.space.edit_extension(call.args.at(1), &TYPE, Missing::Skip, |editor| {
         let exists = Tree::of(editor).get(text).is_some();
@@ -88,13 +88,13 @@ pub fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn len(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn len(call: &mut Call<'_, '_>) -> CommandResult {
     let tree = call.space.extension(call.args.at(1), &TYPE)?.map(Tree::of);
     call.reply.count(tree.map_or(0, Tree::len));
     Ok(())
 }
 
-pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
+pub(super) fn get(call: &mut Call<'_, '_>) -> CommandResult {
     let Call { args, space, reply, bound, .. } = call;
     let (prefix, options) = (args.at(2), parse_get(*args)?);
     if prefix.len() > 4 * PREFIX_CHARACTERS_MAX || character_count(prefix) > PREFIX_CHARACTERS_MAX {

@@ -49,11 +49,11 @@ fn pop(
     popped.transpose()
 }
 
-pub fn zpopmin(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zpopmin(call: &mut Call<'_, '_>) -> CommandResult {
     pop_one_key(call, Side::Min)
 }
 
-pub fn zpopmax(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zpopmax(call: &mut Call<'_, '_>) -> CommandResult {
     pop_one_key(call, Side::Max)
 }
 
@@ -87,11 +87,11 @@ fn pop_one_key(call: &mut Call<'_, '_>, side: Side) -> CommandResult {
     Ok(())
 }
 
-pub fn bzpopmin(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn bzpopmin(call: &mut Call<'_, '_>) -> CommandResult {
     blocking_pop(call, Side::Min)
 }
 
-pub fn bzpopmax(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn bzpopmax(call: &mut Call<'_, '_>) -> CommandResult {
     blocking_pop(call, Side::Max)
 }
 
@@ -114,7 +114,7 @@ fn blocking_pop(call: &mut Call<'_, '_>, side: Side) -> CommandResult {
     Ok(())
 }
 
-pub fn zmpop(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zmpop(call: &mut Call<'_, '_>) -> CommandResult {
     let options = parse_mpop(call, 1)?;
     if pop_many(call, 1, options)?.is_some() {
         call.reply.null_array();
@@ -122,7 +122,7 @@ pub fn zmpop(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn bzmpop(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn bzmpop(call: &mut Call<'_, '_>) -> CommandResult {
     let options = parse_mpop(call, 2)?;
     let timeout_ms = parse_timeout(call.args.at(1), call.space.now_ms())?;
     if let Some(keys) = pop_many(call, 2, options)? {

@@ -170,31 +170,31 @@ fn reply_range(call: &mut Call<'_, '_>, by: Option<By>, reverse: Option<bool>) -
     Ok(())
 }
 
-pub fn zrange(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zrange(call: &mut Call<'_, '_>) -> CommandResult {
     reply_range(call, None, None)
 }
 
-pub fn zrevrange(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zrevrange(call: &mut Call<'_, '_>) -> CommandResult {
     reply_range(call, Some(By::Rank), Some(true))
 }
 
-pub fn zrangebyscore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zrangebyscore(call: &mut Call<'_, '_>) -> CommandResult {
     reply_range(call, Some(By::Score), Some(false))
 }
 
-pub fn zrevrangebyscore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zrevrangebyscore(call: &mut Call<'_, '_>) -> CommandResult {
     reply_range(call, Some(By::Score), Some(true))
 }
 
-pub fn zrangebylex(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zrangebylex(call: &mut Call<'_, '_>) -> CommandResult {
     reply_range(call, Some(By::Lex), Some(false))
 }
 
-pub fn zrevrangebylex(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zrevrangebylex(call: &mut Call<'_, '_>) -> CommandResult {
     reply_range(call, Some(By::Lex), Some(true))
 }
 
-pub fn zrangestore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zrangestore(call: &mut Call<'_, '_>) -> CommandResult {
     let query = parse_query(call, Form { by: None, reverse: None, first: 3, stores: true })?;
     let target = call.args.at(1);
     let (limits, hasher) = (call.space.settings.encoding, call.space.shards.hasher());
@@ -215,11 +215,11 @@ pub(super) fn store(call: &mut Call<'_, '_>, target: &[u8], result: ZSet) -> Com
     Ok(())
 }
 
-pub fn zcount(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zcount(call: &mut Call<'_, '_>) -> CommandResult {
     count(call, By::Score)
 }
 
-pub fn zlexcount(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zlexcount(call: &mut Call<'_, '_>) -> CommandResult {
     count(call, By::Lex)
 }
 
@@ -231,15 +231,15 @@ fn count(call: &mut Call<'_, '_>, by: By) -> CommandResult {
     Ok(())
 }
 
-pub fn zremrangebyrank(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zremrangebyrank(call: &mut Call<'_, '_>) -> CommandResult {
     remove(call, By::Rank)
 }
 
-pub fn zremrangebyscore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zremrangebyscore(call: &mut Call<'_, '_>) -> CommandResult {
     remove(call, By::Score)
 }
 
-pub fn zremrangebylex(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zremrangebylex(call: &mut Call<'_, '_>) -> CommandResult {
     remove(call, By::Lex)
 }
 

@@ -48,27 +48,27 @@ fn not_nan(score: f64) -> f64 {
 
 type Scores<'s> = Vec<(Member<'s>, f64)>;
 
-pub fn zunion(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zunion(call: &mut Call<'_, '_>) -> CommandResult {
     reply_combined(call, Operation::Union, "zunion")
 }
 
-pub fn zinter(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zinter(call: &mut Call<'_, '_>) -> CommandResult {
     reply_combined(call, Operation::Intersection, "zinter")
 }
 
-pub fn zdiff(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zdiff(call: &mut Call<'_, '_>) -> CommandResult {
     reply_combined(call, Operation::Difference, "zdiff")
 }
 
-pub fn zunionstore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zunionstore(call: &mut Call<'_, '_>) -> CommandResult {
     store_combined(call, Operation::Union, "zunionstore")
 }
 
-pub fn zinterstore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zinterstore(call: &mut Call<'_, '_>) -> CommandResult {
     store_combined(call, Operation::Intersection, "zinterstore")
 }
 
-pub fn zdiffstore(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zdiffstore(call: &mut Call<'_, '_>) -> CommandResult {
     store_combined(call, Operation::Difference, "zdiffstore")
 }
 
@@ -263,7 +263,7 @@ fn sorted(mut scores: Scores<'_>) -> Scores<'_> {
     scores
 }
 
-pub fn zintercard(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn zintercard(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let keys = parse_keys(call, 1, "zintercard")?;
     let key_count = keys.len();

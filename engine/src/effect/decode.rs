@@ -2,7 +2,7 @@
 //! from disk or another node.
 
 use super::{Kind, SAME_KEY, outcome};
-pub use crate::codec::DecodeError;
+pub(crate) use crate::codec::DecodeError;
 use crate::codec::Reader;
 use crate::value::stream::{Edit, Element};
 

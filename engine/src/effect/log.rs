@@ -89,7 +89,7 @@ impl EffectLog {
         if len == 0 { self.clear() } else { self.bytes.truncate(len) }
     }
 
-    pub fn set_muted(&mut self, muted: bool) {
+    pub(crate) fn set_muted(&mut self, muted: bool) {
         self.muted = muted;
     }
 
@@ -184,25 +184,25 @@ impl EffectLog {
 pub(crate) struct Arguments<'a>(&'a mut Spliced);
 
 impl Arguments<'_> {
-    pub fn bytes(self, bytes: &[u8]) -> Self {
+    pub(crate) fn bytes(self, bytes: &[u8]) -> Self {
         put_bytes(&mut self.0.buffer, bytes);
         self
     }
 
     /// As [`Arguments::bytes`], for the concatenated parts.
-    pub fn joined(self, parts: &[&[u8]]) -> Self {
+    pub(crate) fn joined(self, parts: &[&[u8]]) -> Self {
         put_varint(&mut self.0.buffer, parts.iter().map(|part| part.len() as u64).sum());
         parts.iter().for_each(|part| self.0.buffer.extend_from_slice(part));
         self
     }
 
-    pub fn byte(self, byte: u8) -> Self {
+    pub(crate) fn byte(self, byte: u8) -> Self {
         self.0.buffer.push(byte);
         self
     }
 
     /// As [`Arguments::bytes`], without a copy.
-    pub fn shared(self, bytes: &SharedBytes) -> Self {
+    pub(crate) fn shared(self, bytes: &SharedBytes) -> Self {
         put_varint(&mut self.0.buffer, bytes.len() as u64);
         self.0.insert(self.0.buffer.len(), bytes.clone());
         self
@@ -226,22 +226,22 @@ impl Arguments<'_> {
         out[start..].rotate_left(len);
     }
 
-    pub fn varint(self, value: u64) -> Self {
+    pub(crate) fn varint(self, value: u64) -> Self {
         put_varint(&mut self.0.buffer, value);
         self
     }
 
-    pub fn edit(self, edit: Edit<'_>) -> Self {
+    pub(crate) fn edit(self, edit: Edit<'_>) -> Self {
         edit.put(&mut self.0.buffer);
         self
     }
 
-    pub fn f64(self, value: f64) -> Self {
+    pub(crate) fn f64(self, value: f64) -> Self {
         self.0.buffer.extend_from_slice(&value.to_bits().to_le_bytes());
         self
     }
 
-    pub fn i64(self, value: i64) -> Self {
+    pub(crate) fn i64(self, value: i64) -> Self {
         self.0.buffer.extend_from_slice(&value.to_le_bytes());
         self
     }

@@ -17,7 +17,7 @@ pub use log::EffectLog;
 
 use crate::args::Args;
 
-pub const FORMAT_VERSION: u8 = 1;
+pub(crate) const FORMAT_VERSION: u8 = 1;
 
 /// Set in the head byte when database and key are those of the effect before.
 pub(crate) const SAME_KEY: u8 = 0x80;

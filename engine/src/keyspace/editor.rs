@@ -12,7 +12,7 @@ use crate::types::{Extension, ValueType, series};
 
 /// A value being changed. Dereferences to the value, which is blank if the key is new. Nothing is
 /// rolled back, so a command makes all its checks before its first edit.
-pub struct Editor<'e, 'u> {
+pub(crate) struct Editor<'e, 'u> {
     update: &'e mut Update<'u, Extension>,
     kind: &'static ValueType,
     removed: &'e mut Vec<Extension>,
@@ -22,7 +22,7 @@ pub struct Editor<'e, 'u> {
 
 impl Editor<'_, '_> {
     /// Applies and logs an edit that the command has checked.
-    pub fn edit(&mut self, edit: &[u8]) {
+    pub(crate) fn edit(&mut self, edit: &[u8]) {
         self.try_edit(edit).expect("a command's edit fits its value");
     }
 
@@ -34,7 +34,7 @@ impl Editor<'_, '_> {
     }
 
     /// Logs the concatenated parts as an edit, and lets `apply` make the same change more cheaply.
-    pub fn edit_with<R>(
+    pub(crate) fn edit_with<R>(
         &mut self,
         edit: &[&[u8]],
         apply: impl FnOnce(&mut Extension, &mut Vec<Extension>) -> R,
@@ -48,7 +48,7 @@ impl Editor<'_, '_> {
     }
 
     /// Logs an edit whose result is `new`. The key keeps its TTL.
-    pub fn replace(&mut self, edit: &[&[u8]], new: Extension) {
+    pub(crate) fn replace(&mut self, edit: &[&[u8]], new: Extension) {
         self.edit_with(edit, |value, removed| {
             let old = std::mem::replace(value, new);
             if !old.is_blank() && old.as_packed().is_none() {
@@ -58,7 +58,7 @@ impl Editor<'_, '_> {
     }
 
     /// Fails if the log entry has no room for an edit of `bytes`. Call before editing.
-    pub fn check_room(&self, bytes: usize) -> CommandResult {
+    pub(crate) fn check_room(&self, bytes: usize) -> CommandResult {
         self.update.check_room(bytes)
     }
 }
@@ -82,7 +82,7 @@ impl Space<'_> {
     }
 
     /// As [`Space::extension`], without recording an access, hit or miss.
-    pub fn peek_extension(
+    pub(crate) fn peek_extension(
         &mut self,
         key: &[u8],
         kind: &ValueType,
@@ -92,7 +92,7 @@ impl Space<'_> {
 
     /// Changes a value. `None` if the key is missing and `missing` is `Skip`. A key whose value is
     /// blank afterwards is removed.
-    pub fn edit_extension<R>(
+    pub(crate) fn edit_extension<R>(
         &mut self,
         key: &[u8],
         kind: &'static ValueType,

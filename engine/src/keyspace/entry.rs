@@ -26,7 +26,8 @@ use crate::number::parse_i64;
 use crate::rng::Rng;
 use crate::table::Noted;
 use crate::types::Extension;
-pub use crate::types::value::{Value, ValueMut, ValueRef};
+pub(crate) use crate::types::value::ValueMut;
+pub use crate::types::value::{Value, ValueRef};
 use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
 mod layout;
@@ -117,7 +118,7 @@ impl Entry {
 
     /// Sets or clears the expiry. The entry moves in memory when it gains or loses one. Returns the
     /// change in memory use.
-    pub fn set_expires_at_ms(&mut self, at_ms: Option<i64>) -> isize {
+    pub(crate) fn set_expires_at_ms(&mut self, at_ms: Option<i64>) -> isize {
         match (self.expires_at_ms(), at_ms) {
             (None, None) => 0,
             (Some(_), Some(at_ms)) => {
@@ -189,7 +190,7 @@ impl Entry {
 
     /// The value must be in memory. It becomes dirty.
     #[inline]
-    pub fn value_mut(&mut self) -> ValueMut<'_> {
+    pub(crate) fn value_mut(&mut self) -> ValueMut<'_> {
         debug_assert!(!self.is_cold());
         self.clear_slot();
         self.representation_mut()
@@ -236,7 +237,7 @@ impl Entry {
     }
 
     /// As [`Entry::set_string`], but digits stay text.
-    pub fn set_text(&mut self, value: &[u8]) -> Replaced {
+    pub(crate) fn set_text(&mut self, value: &[u8]) -> Replaced {
         let fresh = Entry::text(self.key(), value, self.expires_at_ms());
         self.replace_by(fresh)
     }
@@ -253,7 +254,7 @@ impl Entry {
     }
 
     /// Replaces the value; an embedded one moves out of the entry first.
-    pub fn replace_value(&mut self, value: Value) -> Value {
+    pub(crate) fn replace_value(&mut self, value: Value) -> Value {
         if !has_payload(self.kind()) {
             let old = self.take_value_or_copy();
             self.move_to(Entry::new(self.key(), value, self.expires_at_ms()));
@@ -266,7 +267,7 @@ impl Entry {
     }
 
     /// The string as growable bytes, converted in place if it was an integer or embedded.
-    pub fn raw_string_mut(&mut self) -> Option<&mut Text> {
+    pub(crate) fn raw_string_mut(&mut self) -> Option<&mut Text> {
         match self.resident()? {
             ValueRef::Raw(_) => {}
             ValueRef::Integer(integer) => {
@@ -286,7 +287,7 @@ impl Entry {
         }
     }
 
-    pub fn into_value(mut self) -> Value {
+    pub(crate) fn into_value(mut self) -> Value {
         self.take_value_or_copy()
     }
 

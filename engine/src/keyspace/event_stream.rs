@@ -24,7 +24,7 @@ pub const TOOL_PREFIX: &str = "quoring-ctl:";
 /// A stream that is far above a lowered limit shrinks by this much with each event.
 const TRIMMED_MAX: usize = 1000;
 /// A key's events take up to this many times the log bytes that its name is counted with.
-pub const LOG_BYTES_FACTOR: usize = 8;
+pub(crate) const LOG_BYTES_FACTOR: usize = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventCounts {

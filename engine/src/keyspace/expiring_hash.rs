@@ -40,7 +40,7 @@ impl Space<'_> {
     /// Deletes the expired fields among `fields`, and returns whether the key still exists. This is
     /// a separate update, because deleting the last field deletes the key.
     #[cold]
-    pub fn delete_due_fields<'f>(
+    pub(crate) fn delete_due_fields<'f>(
         &mut self,
         key: &[u8],
         fields: impl IntoIterator<Item = &'f [u8]>,
@@ -64,7 +64,7 @@ impl Space<'_> {
 
     /// Updates a hash with field TTLs. Counts no access, since the caller has looked the key up.
     #[cold]
-    pub fn update_expiring<R>(
+    pub(crate) fn update_expiring<R>(
         &mut self,
         key: &[u8],
         change: impl FnOnce(&mut Update<'_, ExpiringHash>) -> R,
@@ -74,7 +74,7 @@ impl Space<'_> {
 
     /// Sets the deadline of fields in a hash of either type. Returns whether all of them exist. The
     /// caller has checked the cluster version.
-    pub fn expire_fields(&mut self, key: &[u8], fields: &[&[u8]], at_ms: i64) -> bool {
+    pub(crate) fn expire_fields(&mut self, key: &[u8], fields: &[&[u8]], at_ms: i64) -> bool {
         self.convert_hash(key);
         let set =
             self.update_expiring(key, |hash| fields.iter().all(|field| hash.expire(field, at_ms)));
@@ -125,7 +125,7 @@ impl Update<'_, ExpiringHash> {
         self.set_keeping_deadline(field, value)
     }
 
-    pub fn set_keeping_deadline(&mut self, field: &[u8], value: &[u8]) -> bool {
+    pub(crate) fn set_keeping_deadline(&mut self, field: &[u8], value: &[u8]) -> bool {
         self.save(|hash| Part::Field(field.into(), hash.fields().get(field).map(Box::from)));
         let created = self.value.fields_mut().set(field, value, self.limits, self.hasher);
         self.emit(Kind::HashSet, |a| a.bytes(field).bytes(value));

@@ -45,7 +45,7 @@ impl Update<'_, Hash> {
     }
 
     /// Same as `set`: a plain hash has no field TTLs.
-    pub fn set_keeping_deadline(&mut self, field: &[u8], value: &[u8]) -> bool {
+    pub(crate) fn set_keeping_deadline(&mut self, field: &[u8], value: &[u8]) -> bool {
         self.set(field, value)
     }
 

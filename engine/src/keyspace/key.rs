@@ -80,14 +80,14 @@ impl Space<'_> {
     }
 
     /// Fails if the key's shard has a lower cluster version.
-    pub fn require_version(&mut self, key: &[u8], version: u16) -> CommandResult {
+    pub(crate) fn require_version(&mut self, key: &[u8], version: u16) -> CommandResult {
         let allows = |shard: &Shard| version <= shard.cluster_version;
         let is_allowed = version <= 1 || allows(self.shards.of_key(key).0);
         if is_allowed { Ok(()) } else { Err(version_not_raised(version)) }
     }
 
     /// As [`Space::check_room`] for a whole value, with [`Space::require_version`] for its type.
-    pub fn check_room_for(&mut self, key: &[u8], value: ValueRef<'_>) -> CommandResult {
+    pub(crate) fn check_room_for(&mut self, key: &[u8], value: ValueRef<'_>) -> CommandResult {
         self.require_version(key, value.cluster_version())?;
         let small_bytes = self.settings.entry.copied_bytes_max / 2;
         // The quick estimate is many times too high, so a refusal needs the measured size.
@@ -96,7 +96,7 @@ impl Space<'_> {
     }
 
     /// As [`Space::check_room`], for copying the value of `from` to `key`.
-    pub fn check_room_for_that_of(&mut self, from: &[u8], key: &[u8]) -> CommandResult {
+    pub(crate) fn check_room_for_that_of(&mut self, from: &[u8], key: &[u8]) -> CommandResult {
         self.check_room_for_copy(from, key, self.settings.entry.copied_bytes_max / 2)
             .or_else(|_| self.check_room_for_copy(from, key, 0))
     }
@@ -209,7 +209,7 @@ impl Space<'_> {
     }
 
     /// Moves an existing key and its TTL to a database that does not have that key.
-    pub fn move_to_database(&mut self, key: &[u8], to: u16) {
+    pub(crate) fn move_to_database(&mut self, key: &[u8], to: u16) {
         let db = self.db();
         let (shard, hash) = self.shard_of(key);
         let Some(entry) = shard.remove_entry(db, hash, key) else { return };
@@ -232,7 +232,7 @@ impl Space<'_> {
     }
 
     /// Empties the database in the shards of the scope.
-    pub fn flush_database(&mut self) {
+    pub(crate) fn flush_database(&mut self) {
         let db = self.db();
         for shard in self.scoped_shards() {
             shard.count_flushed_events(db);
@@ -241,7 +241,7 @@ impl Space<'_> {
     }
 
     /// Exchanges two databases in the shards held here.
-    pub fn swap_databases(&mut self, a: u16, b: u16) {
+    pub(crate) fn swap_databases(&mut self, a: u16, b: u16) {
         let now_ms = self.now_ms();
         for shard in self.shards.held_mut() {
             expire_watched(shard, (a, b), now_ms);

@@ -47,48 +47,48 @@ struct Parts {
 
 impl Children {
     /// The position among the children of the one that gets a key.
-    pub fn position_of(&self, key: &[u8]) -> usize {
+    pub(crate) fn position_of(&self, key: &[u8]) -> usize {
         let id = shard_of_slot(slot_of(key), self.shard_count);
         id.clamp(self.ids.start, self.ids.end - 1) - self.ids.start
     }
 }
 
 impl KeyTable {
-    pub fn new(hasher: Hasher64) -> KeyTable {
+    pub(crate) fn new(hasher: Hasher64) -> KeyTable {
         KeyTable { main: Table::new(hasher), parts: None }
     }
 
-    pub fn hasher(&self) -> &Hasher64 {
+    pub(crate) fn hasher(&self) -> &Hasher64 {
         self.main.hasher()
     }
 
     #[inline]
-    pub fn hash(&self, key: &[u8]) -> u64 {
+    pub(crate) fn hash(&self, key: &[u8]) -> u64 {
         self.main.hash(key)
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.main.len() + self.parts.as_ref().map_or(0, |parts| parts.len)
     }
 
     #[inline]
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.main.memory_bytes() + self.parts.as_ref().map_or(0, |parts| parts.table_bytes)
     }
 
     #[inline(always)]
-    pub fn get(&self, hash: u64, key: &[u8]) -> Option<&Entry> {
+    pub(crate) fn get(&self, hash: u64, key: &[u8]) -> Option<&Entry> {
         self.main.get(hash, key).or_else(|| self.parts.as_ref()?.get(hash, key))
     }
 
     #[inline(always)]
-    pub fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut Entry> {
+    pub(crate) fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut Entry> {
         self.main.get_mut(hash, key).or_else(|| self.parts.as_mut()?.get_mut(hash, key))
     }
 
     #[inline]
-    pub fn insert(&mut self, hash: u64, entry: Entry) {
+    pub(crate) fn insert(&mut self, hash: u64, entry: Entry) {
         match &mut self.parts {
             Some(parts) if !parts.is_merging => parts.insert(hash, entry),
             _ => self.main.insert(hash, entry),
@@ -96,51 +96,61 @@ impl KeyTable {
     }
 
     #[inline]
-    pub fn remove(&mut self, hash: u64, key: &[u8]) -> Option<Entry> {
+    pub(crate) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<Entry> {
         self.main.remove(hash, key).or_else(|| self.parts.as_mut()?.remove(hash, key))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
         self.tables().flat_map(Table::iter)
     }
 
     /// As [`Table::scan`]. A cursor stays valid while keys move between the tables.
-    pub fn scan(&self, cursor: u64, at_least: usize, visit: impl FnMut(&Entry)) -> u64 {
+    pub(crate) fn scan(&self, cursor: u64, at_least: usize, visit: impl FnMut(&Entry)) -> u64 {
         self.scan_in_steps(cursor, (at_least, STOP_STEP), visit)
     }
 
     /// As [`Table::scan_in_steps`].
-    pub fn scan_in_steps(&self, cursor: u64, pace: (usize, u64), visit: impl FnMut(&Entry)) -> u64 {
+    pub(crate) fn scan_in_steps(
+        &self,
+        cursor: u64,
+        pace: (usize, u64),
+        visit: impl FnMut(&Entry),
+    ) -> u64 {
         match self.parts {
             None => self.main.scan_in_steps(cursor, pace, visit),
             Some(_) => scan_together(self.tables(), cursor, pace, visit),
         }
     }
 
-    pub fn random(&self, random: u64) -> Option<&Entry> {
+    pub(crate) fn random(&self, random: u64) -> Option<&Entry> {
         self.weighted_table(random).random(random)
     }
 
-    pub fn sample(&self, random: u64, max: usize, visit: impl FnMut(&Entry) -> bool) {
+    pub(crate) fn sample(&self, random: u64, max: usize, visit: impl FnMut(&Entry) -> bool) {
         self.weighted_table(random).sample(random, max, visit)
     }
 
-    pub fn sample_segment(&self, id: SegmentId, random: u64, visit: impl FnMut(&Entry) -> bool) {
+    pub(crate) fn sample_segment(
+        &self,
+        id: SegmentId,
+        random: u64,
+        visit: impl FnMut(&Entry) -> bool,
+    ) {
         self.table(id.0).sample_segment(id.1, random, visit)
     }
 
     /// A part reads its deadlines from the entries.
     #[inline]
-    pub fn lower_deadline(&mut self, hash: u64, at_ms: i64) {
+    pub(crate) fn lower_deadline(&mut self, hash: u64, at_ms: i64) {
         self.main.lower_deadline(hash, at_ms);
     }
 
     #[inline]
-    pub fn deadline_ms(&self, hash: u64) -> i64 {
+    pub(crate) fn deadline_ms(&self, hash: u64) -> i64 {
         if self.parts.is_none() { self.main.deadline_ms(hash) } else { i64::MIN }
     }
 
-    pub fn set_deadline(&mut self, (number, hash): SegmentId, at_ms: i64) {
+    pub(crate) fn set_deadline(&mut self, (number, hash): SegmentId, at_ms: i64) {
         match self.parts.as_mut().zip(number.checked_sub(1)) {
             Some((parts, part)) => parts.databases[part].table.main.set_deadline(hash, at_ms),
             None => self.main.set_deadline(hash, at_ms),
@@ -148,7 +158,7 @@ impl KeyTable {
     }
 
     /// As [`Table::find_due`], table by table. The cursor's top bits hold the table's number.
-    pub fn find_due(
+    pub(crate) fn find_due(
         &self,
         now_ms: i64,
         mut cursor: u64,
@@ -168,7 +178,7 @@ impl KeyTable {
     }
 
     /// As [`Table::drain_slice`].
-    pub fn drain_slice(&mut self, max: usize, free: impl FnMut(Entry)) -> bool {
+    pub(crate) fn drain_slice(&mut self, max: usize, free: impl FnMut(Entry)) -> bool {
         let Some(parts) = &mut self.parts else { return self.main.drain_slice(max, free) };
         match parts.take_segment() {
             Some(entries) => entries.into_iter().for_each(free),
@@ -177,12 +187,12 @@ impl KeyTable {
         false
     }
 
-    pub fn parts(&self) -> &[Database] {
+    pub(crate) fn parts(&self) -> &[Database] {
         self.parts.as_ref().map_or(&[], |parts| &parts.databases)
     }
 
     /// The keys that are not yet in their part.
-    pub fn undivided_len(&self, children: &Children) -> usize {
+    pub(crate) fn undivided_len(&self, children: &Children) -> usize {
         match &self.parts {
             Some(parts) if parts.children == *children => self.main.len(),
             _ => self.len(),
@@ -191,7 +201,7 @@ impl KeyTable {
 
     /// Moves one segment's keys to their parts or, without `children`, back to the main table.
     /// Returns their number, or `None` if all keys are in place.
-    pub fn move_segment(&mut self, children: Option<&Children>) -> Option<usize> {
+    pub(crate) fn move_segment(&mut self, children: Option<&Children>) -> Option<usize> {
         let KeyTable { main, parts: slot } = self;
         let parts = match slot {
             Some(parts) => parts,
@@ -222,7 +232,7 @@ impl KeyTable {
 
     /// Takes the parts, after [`KeyTable::move_segment`] has returned `None`. An empty table may
     /// have none.
-    pub fn take_parts(&mut self) -> Vec<Database> {
+    pub(crate) fn take_parts(&mut self) -> Vec<Database> {
         assert!(self.main.is_empty(), "all keys are in their parts");
         self.parts.take().map(|parts| parts.databases).unwrap_or_default()
     }

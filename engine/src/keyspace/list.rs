@@ -45,7 +45,7 @@ impl Update<'_, List> {
     }
 
     /// Removes `count` elements from the front. False if `count` is 0 or too large.
-    pub fn drop_front(&mut self, count: usize) -> bool {
+    pub(crate) fn drop_front(&mut self, count: usize) -> bool {
         if count == 0 || count > self.value.len() {
             return false;
         }
@@ -56,7 +56,7 @@ impl Update<'_, List> {
     }
 
     /// Removes `count` elements from the back. False if `count` is 0 or too large.
-    pub fn drop_back(&mut self, count: usize) -> bool {
+    pub(crate) fn drop_back(&mut self, count: usize) -> bool {
         let len = self.value.len();
         if count == 0 || count > len {
             return false;
@@ -91,7 +91,7 @@ impl Update<'_, List> {
     }
 
     /// Removes `count` elements from `index` on. Returns whether all of them were there.
-    pub fn remove_range(&mut self, index: usize, count: usize) -> bool {
+    pub(crate) fn remove_range(&mut self, index: usize, count: usize) -> bool {
         let fits = index.checked_add(count).is_some_and(|end| end <= self.value.len());
         if fits && count > 0 {
             self.save_range(index..index + count);

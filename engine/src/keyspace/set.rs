@@ -39,7 +39,7 @@ impl Update<'_, Set> {
     }
 
     /// Converts a hash table back to the packed encoding, if the members fit.
-    pub fn repack(&mut self) {
+    pub(crate) fn repack(&mut self) {
         self.value.repack(self.limits, self.hasher);
     }
 

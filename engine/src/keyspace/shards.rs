@@ -167,7 +167,7 @@ impl Shards {
     }
 
     /// The shards held here that are not hidden.
-    pub fn shown_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
+    pub(crate) fn shown_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
         let held = self.by_id.iter_mut().flatten().map(Box::as_mut);
         held.filter(|shard| self.hidden.get(usize::from(shard.id())) != Some(&true))
     }

@@ -12,7 +12,7 @@ use super::shards::{KeyPlace, Shards};
 use crate::error::{CommandError, WRONG_TYPE};
 use crate::limits::PREFETCHED_KEYS_MAX;
 use crate::settings::Settings;
-pub use crate::types::value::{StringBytes, StringRef};
+pub(crate) use crate::types::value::{StringBytes, StringRef};
 use crate::value::{List, LiveFields, Set, Stream, ZSet};
 
 /// A view of the keyspace for the length of one command.
@@ -59,12 +59,12 @@ impl<'a> Space<'a> {
         self.now_ms
     }
 
-    pub fn access_clock(&self) -> AccessClock {
+    pub(crate) fn access_clock(&self) -> AccessClock {
         self.access_clock
     }
 
     /// The same shards at the same moment, another database.
-    pub fn in_database(&mut self, db: u16) -> Space<'_> {
+    pub(crate) fn in_database(&mut self, db: u16) -> Space<'_> {
         Space {
             shards: self.shards,
             settings: self.settings,
@@ -148,7 +148,7 @@ impl<'a> Space<'a> {
     }
 
     /// [`Space::read`] for each of some keys, in their order. Their cache misses overlap.
-    pub fn read_each<'k>(
+    pub(crate) fn read_each<'k>(
         &mut self,
         mut keys: impl Iterator<Item = &'k [u8]>,
         mut visit: impl FnMut(Option<&Entry>),

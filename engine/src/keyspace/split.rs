@@ -8,7 +8,7 @@ use super::key_table::Children;
 use super::shard::Shard;
 
 /// The number of all shards before and after a split.
-pub type ShardCounts = (usize, usize);
+pub(super) type ShardCounts = (usize, usize);
 
 impl Shard {
     /// Moves about `budget` keys towards a split or, with `None`, undoes that. Returns whether the

@@ -40,7 +40,7 @@ impl Collection for Stream {
 
 impl Update<'_, Stream> {
     /// Lets [`Stream::claimable`] find the oldest deliveries first. No data changes.
-    pub fn index_by_time(&mut self, group: &[u8]) {
+    pub(crate) fn index_by_time(&mut self, group: &[u8]) {
         self.value.index_by_time(group);
     }
 
@@ -50,7 +50,7 @@ impl Update<'_, Stream> {
     }
 
     /// Applies and logs an edit. Returns false if it is invalid for this stream.
-    pub fn try_edit(&mut self, edit: Edit<'_>) -> bool {
+    pub(crate) fn try_edit(&mut self, edit: Edit<'_>) -> bool {
         if self.value.apply(edit, self.limits).is_none() {
             return false;
         }

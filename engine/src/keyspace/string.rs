@@ -8,7 +8,6 @@ use crate::error::{CommandError, CommandResult, STRING_TOO_LONG, WRONG_TYPE};
 use crate::limits::{STRING_BYTES_CEILING, UNLOGGED_STRING_BYTES_MIN};
 use crate::number::parse_i64;
 use crate::shared::SharedBytes;
-pub use crate::types::value::string_encoding;
 
 /// A rewritten string is compared with the old one, and logged, in blocks of this size.
 const COMPARED_BYTES: usize = 16;
@@ -56,12 +55,12 @@ impl Space<'_> {
     }
 
     /// The key's string, if it is shared. Does not count as an access.
-    pub fn shared_string(&mut self, key: &[u8]) -> Option<&SharedBytes> {
+    pub(crate) fn shared_string(&mut self, key: &[u8]) -> Option<&SharedBytes> {
         if let ValueRef::Raw(text) = self.peek(key)?.resident()? { text.shared() } else { None }
     }
 
     /// As [`Space::set_string`], but digits stay text: INCRBYFLOAT's result is never int-encoded.
-    pub fn set_text(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
+    pub(crate) fn set_text(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
         self.replace_string(key, (value, None), expiry, Entry::set_text, Entry::text);
     }
 
@@ -141,7 +140,7 @@ impl Space<'_> {
     /// INCR's fast path: equivalent to [`Space::string`] plus [`Space::set_string`], with one
     /// lookup. A missing key counts as 0. Returns `None`, with no change, for other encodings, on
     /// overflow, or during a checkpoint, an undo log or a write pause.
-    pub fn add_in_place(&mut self, key: &[u8], by: i64) -> Option<i64> {
+    pub(crate) fn add_in_place(&mut self, key: &[u8], by: i64) -> Option<i64> {
         let (db, clock) = (self.db(), self.access_clock());
         let (notes_access, keeps_expired) = (self.notes_access, self.keeps_expired);
         let (shard, hash) = self.shard_of(key);
@@ -178,7 +177,7 @@ impl Space<'_> {
     }
 
     /// Appends to the string, creating it where absent. Returns its new length.
-    pub fn append_string(&mut self, key: &[u8], tail: &[u8]) -> Result<usize, CommandError> {
+    pub(crate) fn append_string(&mut self, key: &[u8], tail: &[u8]) -> Result<usize, CommandError> {
         self.check_string_memory(key, |len| len + tail.len())?;
         let (db, max) = (self.db(), self.settings.string_bytes_max);
         let clock = self.access_clock();
@@ -208,7 +207,7 @@ impl Space<'_> {
 
     /// Overwrites part of the string, padding it with zeros up to `offset`. `bytes` is not empty.
     /// Returns the string's new length.
-    pub fn patch_string(
+    pub(crate) fn patch_string(
         &mut self,
         key: &[u8],
         offset: usize,
@@ -218,7 +217,7 @@ impl Space<'_> {
     }
 
     /// As [`Space::patch_string`] for any number of parts: all of them are written, or none.
-    pub fn patch_string_parts(
+    pub(crate) fn patch_string_parts(
         &mut self,
         key: &[u8],
         parts: &[(usize, impl AsRef<[u8]>)],
@@ -228,7 +227,7 @@ impl Space<'_> {
 
     /// Makes the string `new` and keeps its expiry. Only the differences are logged, unless it
     /// becomes shorter. For WATCH the key changes even without a difference.
-    pub fn rewrite_string(&mut self, key: &[u8], new: &[u8]) -> CommandResult {
+    pub(crate) fn rewrite_string(&mut self, key: &[u8], new: &[u8]) -> CommandResult {
         self.check_room(key, new.len())?;
         let old = self.peek(key).map(|entry| string_of(entry.try_value()?)).transpose()?;
         let old = old.unwrap_or(StringRef::Bytes(b"")).bytes();

@@ -17,18 +17,18 @@ impl Default for Touched {
 }
 
 impl Touched {
-    pub const MEMORY_BYTES: usize = TOUCHED_BUCKETS * size_of::<u64>();
+    pub(crate) const MEMORY_BYTES: usize = TOUCHED_BUCKETS * size_of::<u64>();
 
     pub fn mark(&mut self, hash: u64, index: u64) {
         self.last_index[hash as usize % TOUCHED_BUCKETS] = index;
     }
 
-    pub fn mark_all(&mut self, index: u64) {
+    pub(crate) fn mark_all(&mut self, index: u64) {
         self.all = index;
     }
 
     /// Caps all recorded indexes at `index`.
-    pub fn limit_to(&mut self, index: u64) {
+    pub(crate) fn limit_to(&mut self, index: u64) {
         self.last_index.iter_mut().chain([&mut self.all]).for_each(|last| *last = index.min(*last));
     }
 

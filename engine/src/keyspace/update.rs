@@ -76,7 +76,7 @@ impl<V> Update<'_, V> {
     }
 
     /// Declares that this change cannot unblock a client, so waiters are not checked.
-    pub fn serve_nobody(&mut self) {
+    pub(crate) fn serve_nobody(&mut self) {
         self.may_unblock = false;
     }
 

@@ -249,7 +249,7 @@ impl Waiters {
     }
 
     /// Every key of the database may have changed: SWAPDB.
-    pub fn signal_database(&mut self, db: u16) {
+    pub(crate) fn signal_database(&mut self, db: u16) {
         let mut keys: Vec<_> = self.queues.keys().filter(|(d, _)| *d == db).cloned().collect();
         keys.sort_unstable();
         for (db, key) in keys {

@@ -128,7 +128,7 @@ impl Watched {
     }
 
     /// Marks the keys that match `touches` as changed, for FLUSHDB and SWAPDB.
-    pub fn changed_where(&mut self, db: u16, touches: impl Fn(&[u8]) -> bool) {
+    pub(crate) fn changed_where(&mut self, db: u16, touches: impl Fn(&[u8]) -> bool) {
         for (key, watched) in self.keys.get_mut(&db).into_iter().flatten() {
             if touches(key) {
                 self.last_version += 1;

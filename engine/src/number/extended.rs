@@ -43,14 +43,14 @@ impl Extended {
     pub const MAX: Extended =
         Finite { negative: false, mantissa: u64::MAX, exponent: MAGNITUDE_MAX - 64 };
 
-    pub fn negated(mut self) -> Extended {
+    pub(crate) fn negated(mut self) -> Extended {
         let (Finite { negative, .. } | Infinite { negative }) = &mut self;
         *negative = !*negative;
         self
     }
 
     /// An integer that orders as the number does.
-    pub fn sort_key(self) -> i128 {
+    pub(crate) fn sort_key(self) -> i128 {
         let (negative, magnitude) = match self {
             Finite { negative, mantissa, exponent } => {
                 (negative, i128::from(exponent - EXPONENT_MIN) << 64 | i128::from(mantissa))

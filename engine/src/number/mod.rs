@@ -31,7 +31,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 }
 
 /// Parses an unsigned 64-bit integer in decimal, as SCAN's cursor is read (`strtoull`, whole text).
-pub fn parse_u64(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_u64(text: &[u8]) -> Option<u64> {
     if text.is_empty() || text.len() > 20 || !text.iter().all(u8::is_ascii_digit) {
         return None;
     }
@@ -57,7 +57,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
 
 /// As [`parse_f64`], for cases where Redis checks only `strtod`'s end pointer. Allows leading
 /// spaces, stops at NUL, reads empty text as 0, and rounds out-of-range values to infinity or 0.
-pub fn parse_f64_leniently(text: &[u8]) -> Option<(f64, Fit)> {
+pub(crate) fn parse_f64_leniently(text: &[u8]) -> Option<(f64, Fit)> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     if text.is_empty() {
         return Some((0.0, Fit::Normal));

@@ -45,46 +45,46 @@ const NEWER_VERSIONS_MAX: u16 = 25;
 
 /// The type bytes.
 pub(crate) mod kind {
-    pub const STRING: u8 = 0;
-    pub const LIST: u8 = 1;
-    pub const SET: u8 = 2;
-    pub const ZSET_TEXT: u8 = 3;
-    pub const HASH: u8 = 4;
-    pub const ZSET: u8 = 5;
-    pub const MODULE: u8 = 7;
-    pub const HASH_ZIPMAP: u8 = 9;
-    pub const LIST_ZIPLIST: u8 = 10;
-    pub const SET_INTSET: u8 = 11;
-    pub const ZSET_ZIPLIST: u8 = 12;
-    pub const HASH_ZIPLIST: u8 = 13;
-    pub const LIST_ZIPLISTS: u8 = 14;
-    pub const STREAM_1: u8 = 15;
-    pub const HASH_LISTPACK: u8 = 16;
-    pub const ZSET_LISTPACK: u8 = 17;
-    pub const LIST_NODES: u8 = 18;
-    pub const STREAM_2: u8 = 19;
-    pub const SET_LISTPACK: u8 = 20;
-    pub const STREAM_3: u8 = 21;
+    pub(crate) const STRING: u8 = 0;
+    pub(crate) const LIST: u8 = 1;
+    pub(crate) const SET: u8 = 2;
+    pub(crate) const ZSET_TEXT: u8 = 3;
+    pub(crate) const HASH: u8 = 4;
+    pub(crate) const ZSET: u8 = 5;
+    pub(crate) const MODULE: u8 = 7;
+    pub(crate) const HASH_ZIPMAP: u8 = 9;
+    pub(crate) const LIST_ZIPLIST: u8 = 10;
+    pub(crate) const SET_INTSET: u8 = 11;
+    pub(crate) const ZSET_ZIPLIST: u8 = 12;
+    pub(crate) const HASH_ZIPLIST: u8 = 13;
+    pub(crate) const LIST_ZIPLISTS: u8 = 14;
+    pub(crate) const STREAM_1: u8 = 15;
+    pub(crate) const HASH_LISTPACK: u8 = 16;
+    pub(crate) const ZSET_LISTPACK: u8 = 17;
+    pub(crate) const LIST_NODES: u8 = 18;
+    pub(crate) const STREAM_2: u8 = 19;
+    pub(crate) const SET_LISTPACK: u8 = 20;
+    pub(crate) const STREAM_3: u8 = 21;
     /// Valkey 9 and the release candidates of Redis 7.4 lay it out differently.
-    pub const HASH_DEADLINES: u8 = 22;
-    pub const HASH_TRIPLES_1: u8 = 23;
-    pub const HASH_DELAYS: u8 = 24;
-    pub const HASH_TRIPLES_2: u8 = 25;
-    pub const STREAM_4: u8 = 26;
-    pub const STREAM_5: u8 = 27;
-    pub const ARRAY: u8 = 28;
-    pub const TEMPLATE_PACKED: u8 = 29;
-    pub const TEMPLATE_PACKED_BY_ID: u8 = 30;
-    pub const TEMPLATE_PLAIN: u8 = 31;
-    pub const TEMPLATE_PLAIN_BY_ID: u8 = 32;
-    pub const BITMAP: u8 = 33;
-    pub const SET_PAIRS: u8 = 34;
-    pub const SET_DELAYS: u8 = 35;
-    pub const RATE_LIMITER: u8 = 36;
+    pub(crate) const HASH_DEADLINES: u8 = 22;
+    pub(crate) const HASH_TRIPLES_1: u8 = 23;
+    pub(crate) const HASH_DELAYS: u8 = 24;
+    pub(crate) const HASH_TRIPLES_2: u8 = 25;
+    pub(crate) const STREAM_4: u8 = 26;
+    pub(crate) const STREAM_5: u8 = 27;
+    pub(crate) const ARRAY: u8 = 28;
+    pub(crate) const TEMPLATE_PACKED: u8 = 29;
+    pub(crate) const TEMPLATE_PACKED_BY_ID: u8 = 30;
+    pub(crate) const TEMPLATE_PLAIN: u8 = 31;
+    pub(crate) const TEMPLATE_PLAIN_BY_ID: u8 = 32;
+    pub(crate) const BITMAP: u8 = 33;
+    pub(crate) const SET_PAIRS: u8 = 34;
+    pub(crate) const SET_DELAYS: u8 = 35;
+    pub(crate) const RATE_LIMITER: u8 = 36;
     /// In Valkey's numbering.
-    pub const PATH_HASH: u8 = 23;
+    pub(crate) const PATH_HASH: u8 = 23;
 
-    pub const STREAMS: [u8; 5] = [STREAM_1, STREAM_2, STREAM_3, STREAM_4, STREAM_5];
+    pub(crate) const STREAMS: [u8; 5] = [STREAM_1, STREAM_2, STREAM_3, STREAM_4, STREAM_5];
 }
 
 /// The layout of a value: its type byte, in a version of the format.

@@ -73,7 +73,7 @@ impl ModuleWriter<'_> {
     }
 
     /// A string whose `len` bytes are appended by `write`.
-    pub fn string_with(&mut self, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn string_with(&mut self, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
         self.0.length(STRING);
         self.0.length(len as u64);
         write(&mut self.0.bytes);

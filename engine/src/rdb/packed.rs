@@ -17,7 +17,7 @@ const INTEGERS: [(u8, u64); 4] = [(0xf1, 2), (0xf2, 3), (0xf3, 4), (0xf4, 8)];
 const LISTPACK_HEADER_BYTES: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Container {
+pub(super) enum Container {
     Listpack,
     Ziplist,
     Zipmap,
@@ -27,7 +27,7 @@ pub enum Container {
 const PART: &str = "packed collection";
 
 /// A reader of a container's elements.
-pub struct Packed<'a> {
+pub(super) struct Packed<'a> {
     container: Container,
     input: Input<'a>,
     /// The number of elements, where the header has room for it.
@@ -38,7 +38,7 @@ pub struct Packed<'a> {
 }
 
 impl<'a> Packed<'a> {
-    pub fn open(container: Container, bytes: &'a [u8]) -> Result<Packed<'a>> {
+    pub(super) fn open(container: Container, bytes: &'a [u8]) -> Result<Packed<'a>> {
         let body =
             if container == Container::Intset { Some(bytes) } else { bytes.strip_suffix(&[END]) };
         let (mut input, mut width) = (Input::inside(body.unwrap_or_default(), PART), 0);
@@ -63,23 +63,23 @@ impl<'a> Packed<'a> {
     }
 
     /// Whether an element follows. At the end it checks their number.
-    pub fn has_more(&self) -> Result<bool> {
+    pub(super) fn has_more(&self) -> Result<bool> {
         let more = !self.input.rest().is_empty();
         require(more || self.announced.is_none_or(|count| count == self.taken), PART).map(|()| more)
     }
 
-    pub fn text(&mut self) -> Result<StringBytes<'a>> {
+    pub(super) fn text(&mut self) -> Result<StringBytes<'a>> {
         self.element().map(StringRef::bytes)
     }
 
-    pub fn word(&mut self) -> Result<Word<'a>> {
+    pub(super) fn word(&mut self) -> Result<Word<'a>> {
         Ok(match self.element()? {
             StringRef::Integer(integer) => Word::Integer(integer),
             StringRef::Bytes(bytes) => Word::new(bytes),
         })
     }
 
-    pub fn integer(&mut self) -> Result<i64> {
+    pub(super) fn integer(&mut self) -> Result<i64> {
         match self.element()? {
             StringRef::Integer(integer) => Ok(integer),
             StringRef::Bytes(bytes) => parse_i64(bytes).ok_or(RdbError::Malformed("integer")),
@@ -151,7 +151,7 @@ fn listpack_element<'a>(input: &mut Input<'a>) -> Result<StringRef<'a>> {
 }
 
 /// A listpack with these elements.
-pub fn listpack(format: Format, words: &[Word<'_>]) -> Vec<u8> {
+pub(super) fn listpack(format: Format, words: &[Word<'_>]) -> Vec<u8> {
     let mut out = vec![0; LISTPACK_HEADER_BYTES];
     for word in words {
         let start = out.len();
@@ -185,12 +185,12 @@ pub fn listpack(format: Format, words: &[Word<'_>]) -> Vec<u8> {
 }
 
 /// Whether a signed integer of `len` bytes holds the value.
-pub fn fits(integer: i64, len: u64) -> bool {
+pub(super) fn fits(integer: i64, len: u64) -> bool {
     matches!(integer >> (8 * len - 1), 0 | -1)
 }
 
 /// Whether servers disagree on the back-length of such a string. Its header has five bytes.
-pub fn is_disputed_length(len: usize) -> bool {
+pub(crate) fn is_disputed_length(len: usize) -> bool {
     [14, 21, 28].into_iter().any(|bits| 5 + len == (1 << bits) - 1)
 }
 

@@ -15,14 +15,14 @@ use crate::value::stream::{Delivery, Edit, Element, Id, Idempotence, Sequence, U
 
 /// The flags of an entry.
 const DELETED: i64 = 1;
-pub const SHARED_FIELDS: i64 = 2;
+pub(crate) const SHARED_FIELDS: i64 = 2;
 
 const NODE: &str = "node of a stream";
 const PENDING: &str = "pending entry";
 
 type Unclaimed = BTreeMap<Id, Delivery>;
 
-pub fn walk(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
+pub(super) fn walk(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
     let (mut len, mut first_id) = (0, Id::MAX);
     read_counted(input, |input| read_node(input, &mut first_id, visit).map(|live| len += live))?;
     // Early writers stored a wrong length, and Redis 7.0 and Valkey load their files.

@@ -105,12 +105,12 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub fn new(format: Format) -> Output {
+    pub(crate) fn new(format: Format) -> Output {
         Output { bytes: Vec::new(), format, now_ms: 0, has_new_listpacks: false }
     }
 
     /// In a file the key stands between the type byte and the content.
-    pub fn value(&mut self, key: Option<&[u8]>, value: ValueRef<'_>) {
+    pub(crate) fn value(&mut self, key: Option<&[u8]>, value: ValueRef<'_>) {
         let kind = self.kind_of(value);
         self.kind(kind);
         if let Some(key) = key {
@@ -275,12 +275,12 @@ impl Output {
         ids.iter().for_each(|id| self.raw_id(*id));
     }
 
-    pub fn kind(&mut self, kind: u8) -> &mut Output {
+    pub(crate) fn kind(&mut self, kind: u8) -> &mut Output {
         self.bytes.push(kind);
         self
     }
 
-    pub fn string(&mut self, text: &[u8]) {
+    pub(crate) fn string(&mut self, text: &[u8]) {
         if let Some(integer) = parse_i64(text)
             && let Some(size) = (0..3).find(|size| fits(integer, 1 << size))
         {
@@ -296,7 +296,7 @@ impl Output {
         self.length(count as u64);
     }
 
-    pub fn length(&mut self, length: u64) {
+    pub(crate) fn length(&mut self, length: u64) {
         match u32::try_from(length) {
             Ok(..0x40) => self.bytes.push(length as u8),
             Ok(0x40..0x4000) => self.bytes.extend((0x4000 | length as u16).to_be_bytes()),
@@ -305,7 +305,7 @@ impl Output {
         }
     }
 
-    pub fn time(&mut self, at_ms: i64) {
+    pub(crate) fn time(&mut self, at_ms: i64) {
         self.bytes.extend(at_ms.to_le_bytes());
     }
 

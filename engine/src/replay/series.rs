@@ -11,7 +11,7 @@ use crate::types::series::{TYPE, edits};
 
 /// The work of the chunks that a shard's next payload rewrites, in elements of a collection. The
 /// payload is decoded only if it may name a series.
-pub fn rewrite_elements(shard: &Shard, payload: &[u8]) -> usize {
+pub(crate) fn rewrite_elements(shard: &Shard, payload: &[u8]) -> usize {
     if !shard.links.has_seen_series && !shard.may_have_cold_values() || !may_name_series(payload) {
         return 0;
     }

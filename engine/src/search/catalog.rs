@@ -53,11 +53,11 @@ impl Prefixes {
         Prefixes { indexes, lengths: lengths.into_iter().collect() }
     }
 
-    pub fn covers(&self, key: &[u8]) -> bool {
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
         self.lists(key).next().is_some()
     }
 
-    pub fn covering(&self, key: &[u8]) -> SmallVec<[usize; 4]> {
+    pub(crate) fn covering(&self, key: &[u8]) -> SmallVec<[usize; 4]> {
         let mut all = SmallVec::new();
         self.lists(key).for_each(|list| all.extend_from_slice(list));
         all.sort_unstable();

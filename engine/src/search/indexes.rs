@@ -42,7 +42,7 @@ const SNAPSHOT_TOO_LARGE: &str =
 type Key = SmallVec<[u8; 32]>;
 
 #[derive(Default)]
-pub struct Indexes {
+pub(crate) struct Indexes {
     /// The definitions that `active` follows.
     table: Table,
     prefixes: Arc<Prefixes>,

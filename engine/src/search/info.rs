@@ -31,7 +31,7 @@ pub fn cursor_counts(total: usize, index_capacity: usize, index_total: usize) ->
     Partial { counts: counts.map(|it| it as f64).collect(), chunks: Vec::new() }
 }
 
-pub fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
+pub(super) fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
     let stat = |it: IndexStat| partial.count(it as usize);
     let count = |it| Count(stat(it) as usize);
     let megabytes = |it| Double(stat(it) / f64::from(1 << 20));
@@ -179,7 +179,7 @@ fn decimal(number: f32) -> Item<'static> {
 }
 
 impl Item<'_> {
-    pub fn write(&self, reply: &mut Reply<'_>) {
+    pub(super) fn write(&self, reply: &mut Reply<'_>) {
         match self {
             Text(text) => reply.bulk(text),
             Count(count) => reply.count(*count),

@@ -15,9 +15,9 @@ use crate::system::{Bytes, Edit, Table};
 
 /// The kinds of sets, which are the first bytes of their records' names. A dictionary pairs a word
 /// in lower case with its spelling. An index has its synonyms twice, for both directions.
-pub const DICTIONARY: u8 = b'd';
-pub const GROUPS_BY_WORD: u8 = b'w';
-pub const WORDS_BY_GROUP: u8 = b'g';
+pub(crate) const DICTIONARY: u8 = b'd';
+pub(crate) const GROUPS_BY_WORD: u8 = b'w';
+pub(crate) const WORDS_BY_GROUP: u8 = b'g';
 
 /// Part of the format.
 const PART_COUNT: u8 = 32;
@@ -28,10 +28,10 @@ const BYTES_MAX: usize = SYSTEM_BYTES_MAX / 2;
 /// The size of a pair in a record, without its words.
 const PAIR_BYTES: usize = 10;
 
-pub type Pair<'a> = (&'a [u8], &'a [u8]);
+pub(crate) type Pair<'a> = (&'a [u8], &'a [u8]);
 
 #[derive(Clone, Copy)]
-pub struct PairSet<'a> {
+pub(crate) struct PairSet<'a> {
     pub table: &'a Table,
     pub kind: u8,
     /// The name of the dictionary or the index.
@@ -40,12 +40,12 @@ pub struct PairSet<'a> {
 
 impl<'a> PairSet<'a> {
     /// The names and contents of its records.
-    pub fn parts(self) -> impl Iterator<Item = (Bytes, &'a Bytes)> {
+    pub(crate) fn parts(self) -> impl Iterator<Item = (Bytes, &'a Bytes)> {
         let names = (0..PART_COUNT).map(move |part| self.record_name(part));
         names.filter_map(move |name| self.table.get(&name).map(|record| (name, record)))
     }
 
-    pub fn pairs(self) -> impl Iterator<Item = Pair<'a>> {
+    pub(crate) fn pairs(self) -> impl Iterator<Item = Pair<'a>> {
         self.parts().flat_map(|(_, record)| pairs_in(record))
     }
 
@@ -93,14 +93,14 @@ impl<'a> PairSet<'a> {
 }
 
 /// In ascending order.
-pub fn pairs_in(record: &[u8]) -> impl Iterator<Item = Pair<'_>> {
+pub(crate) fn pairs_in(record: &[u8]) -> impl Iterator<Item = Pair<'_>> {
     let mut words = Cells(record).map(Cell::text);
     std::iter::from_fn(move || words.next().zip(words.next()))
 }
 
 /// The words that share a group with `word`, including itself. A group is cut off once it has more
 /// than a query accepts.
-pub fn synonyms<'a>(table: &'a Table, index: &'a [u8], word: &[u8]) -> Vec<&'a [u8]> {
+pub(crate) fn synonyms<'a>(table: &'a Table, index: &'a [u8], word: &[u8]) -> Vec<&'a [u8]> {
     let [groups, words] =
         [GROUPS_BY_WORD, WORDS_BY_GROUP].map(|kind| PairSet { table, kind, owner: index });
     let all = groups.partners(word).flat_map(|group| words.partners(group).take(CLAUSES_MAX + 2));
@@ -108,7 +108,7 @@ pub fn synonyms<'a>(table: &'a Table, index: &'a [u8], word: &[u8]) -> Vec<&'a [
 }
 
 /// FT.SYNUPDATE.
-pub fn add_synonyms(
+pub(crate) fn add_synonyms(
     table: &Table,
     index: &[u8],
     group: &[u8],
@@ -124,7 +124,7 @@ pub fn add_synonyms(
 }
 
 /// FT.DICTADD and FT.DICTDEL.
-pub fn edit_dictionary(
+pub(crate) fn edit_dictionary(
     table: &Table,
     name: &[u8],
     words: &[&[u8]],
@@ -139,13 +139,13 @@ pub fn edit_dictionary(
 }
 
 /// The number of pairs that edits add or remove.
-pub fn changed_count(table: &Table, edits: &[Edit]) -> usize {
+pub(crate) fn changed_count(table: &Table, edits: &[Edit]) -> usize {
     let count = |record: Option<&Bytes>| record.map_or(0, |it| pairs_in(it).count());
     edits.iter().map(|(name, new)| count(table.get(name)).abs_diff(count(new.as_ref()))).sum()
 }
 
 /// The commands that create the synonyms and dictionaries of a table.
-pub fn commands(table: &Table) -> Vec<Vec<&[u8]>> {
+pub(crate) fn commands(table: &Table) -> Vec<Vec<&[u8]>> {
     let mut commands = Vec::new();
     for (name, record) in table.iter() {
         match &name[..] {

@@ -7,10 +7,10 @@ use super::info::Item::{self, Count, Double, List, Map, Text};
 use crate::reply::Reply;
 
 /// The name of a stage after matching, and the number of rows that it has yielded.
-pub type Stage = (&'static str, usize);
+pub(super) type Stage = (&'static str, usize);
 
 /// The first stage has the number of matches.
-pub fn write(
+pub(super) fn write(
     reply: &mut Reply<'_>,
     profile: &Profile,
     partial: &Partial,

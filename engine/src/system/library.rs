@@ -5,7 +5,7 @@
 use crate::codec::{Reader, put_bytes, put_varint};
 
 /// Redis's flags, in the order of their bits. The next bit is `rollback`.
-pub const FLAG_NAMES: [&str; 5] =
+pub(crate) const FLAG_NAMES: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 const HAS_DESCRIPTION: u8 = 0x80;

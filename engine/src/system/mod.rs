@@ -11,7 +11,7 @@ pub mod tombstones;
 
 use std::collections::VecDeque;
 
-pub use map::SharedMap;
+pub(crate) use map::SharedMap;
 pub use records::{Bytes, Records, Section, Table};
 
 use crate::effect::EFFECT_BYTES;

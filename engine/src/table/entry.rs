@@ -42,10 +42,6 @@ impl<'a, E: Entry> Occupied<'a, E> {
         self.table.segments[self.segment_index].at_mut(self.position)
     }
 
-    pub fn into_mut(self) -> &'a mut E {
-        self.table.segments[self.segment_index].at_mut(self.position)
-    }
-
     /// Replaces the entry by one with the same key, and returns the old one.
     pub fn replace(&mut self, entry: E) -> E {
         debug_assert!(entry.key() == self.get().key());

@@ -38,7 +38,7 @@ mod walk;
 pub use entry::{Occupied, Probe, Vacant};
 pub use memory::alloc_size;
 pub(crate) use prefetch::prefetch_slice;
-pub use scan::SegmentView;
+pub(crate) use scan::SegmentView;
 pub(crate) use scan::{STOP_STEP, scan_together};
 use segment::{SPLIT_CHUNKS, Segment};
 use slab::Slab;
@@ -64,10 +64,10 @@ pub trait Entry {
 }
 
 /// Bits of a scan cursor: Redis clients and the cluster's cursors leave the top 16 free.
-pub const CURSOR_BITS: u32 = 48;
+pub(crate) const CURSOR_BITS: u32 = 48;
 
 /// The deadline of a segment in which nothing expires.
-pub const NO_DEADLINE: i64 = i64::MAX;
+pub(crate) const NO_DEADLINE: i64 = i64::MAX;
 
 /// No prefix grows beyond this; it is far more than memory holds.
 const DEPTH_MAX: u8 = 28;
@@ -120,7 +120,7 @@ impl<E: Entry> Table<E> {
     }
 
     /// An empty table presized for `len` entries.
-    pub fn with_room(hasher: Hasher64, len: usize) -> Self {
+    pub(crate) fn with_room(hasher: Hasher64, len: usize) -> Self {
         let mut table = Self::new(hasher);
         let mut depth = 0;
         while len >> depth > SEGMENT_LEN_TARGET && depth < DEPTH_MAX {
@@ -263,13 +263,13 @@ impl<E: Entry> Table<E> {
 
     /// Prefetches the segment for `hash`. A batch prefetches all segments first, then all chunks.
     #[inline]
-    pub fn prefetch_segment(&self, hash: u64) {
+    pub(crate) fn prefetch_segment(&self, hash: u64) {
         prefetch::prefetch_ends(self.segment(hash));
     }
 
     /// Prefetches the home chunk. Call some time after `prefetch_segment`.
     #[inline]
-    pub fn prefetch_chunk(&self, hash: u64) {
+    pub(crate) fn prefetch_chunk(&self, hash: u64) {
         self.segment(hash).prefetch_chunk(hash);
     }
 
@@ -283,7 +283,7 @@ impl<E: Entry> Table<E> {
     /// Records that an entry expires at `at_ms`. A segment's deadline is a lower bound on its
     /// expiry times; removing an entry does not raise it.
     #[inline]
-    pub fn lower_deadline(&mut self, hash: u64, at_ms: i64) {
+    pub(crate) fn lower_deadline(&mut self, hash: u64, at_ms: i64) {
         let segment = self.segment_mut(hash);
         segment.deadline_ms = segment.deadline_ms.min(at_ms);
     }
@@ -295,7 +295,7 @@ impl<E: Entry> Table<E> {
     }
 
     /// Sets the deadline of a segment whose entries the caller has just looked through.
-    pub fn set_deadline(&mut self, hash: u64, at_ms: i64) {
+    pub(crate) fn set_deadline(&mut self, hash: u64, at_ms: i64) {
         self.segment_mut(hash).deadline_ms = at_ms;
     }
 
@@ -439,7 +439,9 @@ impl<E: Entry> Table<E> {
 /// Prefetches for a batch of lookups, so that their cache misses overlap. Each round reads the
 /// memory that the previous round prefetched.
 #[inline]
-pub fn prefetch_lookups<'t, E: Entry + 't>(lookups: impl Iterator<Item = (&'t Table<E>, u64)>) {
+pub(crate) fn prefetch_lookups<'t, E: Entry + 't>(
+    lookups: impl Iterator<Item = (&'t Table<E>, u64)>,
+) {
     let mut pending: SmallVec<[(&Segment<E>, u64); PREFETCHED_KEYS_MAX]> = SmallVec::new();
     for (table, hash) in lookups {
         let segment = table.segment(hash);

@@ -45,7 +45,7 @@ pub(super) fn prefetch_entry_whole<E>(entry: &E) {
 
 /// Prefetches a whole slice, so that a search does not miss the cache at each step.
 #[inline]
-pub fn prefetch_slice<T>(items: &[T]) {
+pub(crate) fn prefetch_slice<T>(items: &[T]) {
     let start = items.as_ptr().cast::<u8>();
     (0..size_of_val(items))
         .step_by(LINE_BYTES)

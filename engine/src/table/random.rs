@@ -28,7 +28,7 @@ impl<E: Entry> Table<E> {
     }
 
     /// As [`Table::sample`], within the segment of `hash` and without `max`.
-    pub fn sample_segment(&self, hash: u64, random: u64, visit: impl FnMut(&E) -> bool) {
+    pub(crate) fn sample_segment(&self, hash: u64, random: u64, visit: impl FnMut(&E) -> bool) {
         visit_from_random_slot(self.segment(hash), &mut Draws(random), visit);
     }
 

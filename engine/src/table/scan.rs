@@ -32,18 +32,18 @@ pub(super) fn expand_cursor(cursor: u64) -> u64 {
 const CHUNKS_PER_WANTED: usize = 10;
 
 /// A read-only view of a segment. Active expiry works segment by segment.
-pub struct SegmentView<'a, E> {
+pub(crate) struct SegmentView<'a, E> {
     segment: &'a Segment<E>,
 }
 
 impl<'a, E: Entry> SegmentView<'a, E> {
     /// A hash in this segment, to pass to `set_deadline`.
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.segment.prefix
     }
 
     /// The cursor of the segment after this one; 0 after the last.
-    pub fn next_cursor(&self) -> u64 {
+    pub(crate) fn next_cursor(&self) -> u64 {
         self.segment.cursor_after(usize::MAX - 1) % CURSOR_END
     }
 
@@ -51,19 +51,16 @@ impl<'a, E: Entry> SegmentView<'a, E> {
         self.iter().for_each(super::prefetch::prefetch_entry_target);
     }
 
-    pub fn deadline_ms(&self) -> i64 {
+    pub(crate) fn deadline_ms(&self) -> i64 {
         self.segment.deadline_ms
     }
 
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.segment.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = &'a E> + use<'a, E> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &'a E> + use<'a, E> {
         self.segment.iter()
     }
 }
@@ -115,7 +112,7 @@ impl<E: Entry> Table<E> {
     }
 
     /// The segment where a cursor falls.
-    pub fn segment_at(&self, cursor: u64) -> SegmentView<'_, E> {
+    pub(crate) fn segment_at(&self, cursor: u64) -> SegmentView<'_, E> {
         SegmentView { segment: self.segment((cursor % CURSOR_END) << CURSOR_SHIFT) }
     }
 
@@ -123,7 +120,7 @@ impl<E: Entry> Table<E> {
     /// most `segments_max` segments. Returns it, and the cursor to go on from (0: at the end).
     ///
     /// The caller removes the expired entries and then resets the deadline.
-    pub fn find_due(
+    pub(crate) fn find_due(
         &self,
         now_ms: i64,
         cursor: u64,

@@ -27,7 +27,7 @@ const ALL_SLOTS: u8 = (1 << SLOTS) - 1;
 
 impl<E: Entry> Table<E> {
     /// Begins a walk. Touches every segment: 48 bytes per roughly 500 entries.
-    pub fn begin_walk(&mut self) {
+    pub(crate) fn begin_walk(&mut self) {
         for index in 0..self.segments.len() {
             let segment = &mut self.segments[index];
             debug_assert!(segment.marks.is_none());
@@ -37,7 +37,7 @@ impl<E: Entry> Table<E> {
     }
 
     /// Ends or aborts a walk. Touches every segment.
-    pub fn end_walk(&mut self) {
+    pub(crate) fn end_walk(&mut self) {
         if !std::mem::replace(&mut self.walking, false) {
             return;
         }
@@ -46,13 +46,9 @@ impl<E: Entry> Table<E> {
         }
     }
 
-    pub fn is_walking(&self) -> bool {
-        self.walking
-    }
-
     /// Call before changing, inserting or removing a key during a walk. Visits the unvisited
     /// entries that the change may affect.
-    pub fn visit_before(&mut self, hash: u64, key: &[u8], mut visit: impl FnMut(&mut E)) {
+    pub(crate) fn visit_before(&mut self, hash: u64, key: &[u8], mut visit: impl FnMut(&mut E)) {
         if !self.walking {
             return;
         }
@@ -77,7 +73,7 @@ impl<E: Entry> Table<E> {
 
     /// Visits the rest of the segment at `cursor`, chunk by chunk, until `visit` returns false.
     /// Start at 0. Returns the next cursor, or `None` at the end.
-    pub fn walk_slice(
+    pub(crate) fn walk_slice(
         &mut self,
         cursor: u64,
         mut visit: impl FnMut(&mut E) -> bool,

@@ -23,12 +23,12 @@ pub(super) struct FixedCount {
 }
 
 impl FixedCount {
-    pub fn end_sweep(&mut self, structure_bytes: usize) {
+    pub(crate) fn end_sweep(&mut self, structure_bytes: usize) {
         self.bytes = structure_bytes + std::mem::take(&mut self.partial_bytes);
     }
 
     /// It is unknown whether the sweep has passed the key, so the count errs on the low side.
-    pub fn on_evicted(&mut self, bytes: usize) {
+    pub(super) fn on_evicted(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
         self.partial_bytes = self.partial_bytes.saturating_sub(bytes);
     }

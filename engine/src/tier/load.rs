@@ -179,7 +179,7 @@ impl Shard {
     }
 
     /// Visits all keys of a database. Blocks to read the cold values in file order; they stay cold.
-    pub fn for_each_value(
+    pub(crate) fn for_each_value(
         &self,
         db: u16,
         mut visit: impl FnMut(Head<'_>, ValueRef<'_>),

@@ -43,7 +43,7 @@ pub use reference::{RecordId, Reference};
 pub use reservation::Reservation;
 pub(crate) use state::Tier;
 pub use store::{Ciphers, PAGE_BYTES, RawFile, RecordCipher, Usage, ValueFile, ValueStore, Volume};
-pub use task::{Task, TaskReport};
+pub use task::Task;
 
 /// The error of a command that meets a cold value where it cannot wait. The server normally runs
 /// the command again instead.

@@ -465,7 +465,7 @@ impl Settings {
 
 impl Offload {
     /// Tickets go on, since keys may still carry old ones.
-    pub fn successor(&self) -> Offload {
+    pub(super) fn successor(&self) -> Offload {
         Offload {
             last_ticket: self.last_ticket,
             finished_ticket: self.last_ticket,
@@ -473,7 +473,7 @@ impl Offload {
         }
     }
 
-    pub fn on_review(&mut self) {
+    pub(crate) fn on_review(&mut self) {
         if std::mem::take(&mut self.has_fresh_values) {
             self.ages_values = true;
             self.exhausted_at = None;
@@ -485,17 +485,17 @@ impl Offload {
     }
 
     /// Call when values that a load or a write has kept in memory may leave.
-    pub fn on_unpinned(&mut self) {
+    pub(crate) fn on_unpinned(&mut self) {
         self.exhausted_at = None;
         self.has_unpinned = self.sweep_start.is_some();
     }
 
-    pub fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.last_ticket > self.finished_ticket
     }
 
     /// Values may leave again for reasons that no counter shows, such as a dropped index.
-    pub fn forget_exhaustion(&mut self) {
+    pub(crate) fn forget_exhaustion(&mut self) {
         self.exhausted_at = None;
         self.fixed.changes = None;
     }
@@ -593,7 +593,7 @@ impl WriteBatch {
     }
 
     /// Blocks.
-    pub fn write(&mut self) -> Result<u64, String> {
+    pub(super) fn write(&mut self) -> Result<u64, String> {
         let appender = self.appender.as_mut().expect("a task has the appender");
         let images = std::mem::take(&mut self.images);
         for item in &mut self.items {

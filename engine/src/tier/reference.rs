@@ -69,7 +69,7 @@ pub(crate) enum Flag {
 
 impl Summary {
     /// Without the digest.
-    pub fn of(value: ValueRef<'_>) -> Summary {
+    pub(super) fn of(value: ValueRef<'_>) -> Summary {
         let type_code = match value {
             ValueRef::Extension(value) => FIRST_EXTENSION + value.kind().id,
             other => image::kind_of(other),
@@ -157,7 +157,7 @@ impl Reference {
 }
 
 impl Slot {
-    pub fn new(Reference { file, offset, len, summary }: Reference, is_cold: bool) -> Slot {
+    pub(crate) fn new(Reference { file, offset, len, summary }: Reference, is_cold: bool) -> Slot {
         let slot = Slot { file: Some(file), offset, len, summary, flags: Cell::new(0) };
         slot.set(Flag::Cold, is_cold);
         slot.count(1);
@@ -165,22 +165,22 @@ impl Slot {
     }
 
     /// Marks a value as being written. A change of the value removes the mark.
-    pub fn writing(ticket: u64) -> Slot {
+    pub(crate) fn writing(ticket: u64) -> Slot {
         let mut slot = Slot::default();
         slot.offset = ticket as u32;
         slot.len = (ticket >> 32) as u32;
         slot
     }
 
-    pub fn ticket(&self) -> u64 {
+    pub(crate) fn ticket(&self) -> u64 {
         if self.file.is_some() { 0 } else { u64::from(self.len) << 32 | u64::from(self.offset) }
     }
 
-    pub fn id(&self) -> Option<RecordId> {
+    pub(crate) fn id(&self) -> Option<RecordId> {
         Some((self.file.as_ref()?.id, self.offset))
     }
 
-    pub fn reference(&self) -> Option<Reference> {
+    pub(crate) fn reference(&self) -> Option<Reference> {
         Some(Reference {
             file: self.file.clone()?,
             offset: self.offset,
@@ -189,16 +189,16 @@ impl Slot {
         })
     }
 
-    pub fn type_name(&self) -> &'static str {
+    pub(crate) fn type_name(&self) -> &'static str {
         self.summary.type_name().expect("a reference has a known type")
     }
 
-    pub fn has(&self, flag: Flag) -> bool {
+    pub(crate) fn has(&self, flag: Flag) -> bool {
         self.flags.get() & flag as u8 != 0
     }
 
     /// Returns the previous state.
-    pub fn set(&self, flag: Flag, is_set: bool) -> bool {
+    pub(crate) fn set(&self, flag: Flag, is_set: bool) -> bool {
         let others = self.flags.get() & !(flag as u8);
         self.flags.replace(if is_set { others | flag as u8 } else { others }) & flag as u8 != 0
     }

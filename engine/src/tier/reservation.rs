@@ -87,7 +87,7 @@ impl Drop for Reservation {
 }
 
 impl Pins {
-    pub fn contains(&self, shard: &Shard, key: &[u8]) -> bool {
+    pub(super) fn contains(&self, shard: &Shard, key: &[u8]) -> bool {
         !self.counts.is_empty() && self.counts.contains_key(&shard.database(0).table.hash(key))
     }
 

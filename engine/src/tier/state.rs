@@ -201,7 +201,11 @@ impl Appender {
 
 impl Cursor {
     /// Visits the keys of one table segment. Returns true at the end, and then starts again.
-    pub fn step<'a>(&mut self, shard: &'a Shard, mut visit: impl FnMut(u16, &'a Entry)) -> bool {
+    pub(super) fn step<'a>(
+        &mut self,
+        shard: &'a Shard,
+        mut visit: impl FnMut(u16, &'a Entry),
+    ) -> bool {
         let (segment, next) = shard.database(self.db).table.find_due(i64::MAX, self.position, 1);
         if let Some((_, segment)) = segment {
             segment.prefetch();
@@ -218,16 +222,16 @@ impl Cursor {
 }
 
 impl KeyArena {
-    pub fn push(&mut self, key: &[u8]) -> KeySpan {
+    pub(super) fn push(&mut self, key: &[u8]) -> KeySpan {
         self.0.extend_from_slice(key);
         KeySpan((self.0.len() - key.len()) as u32, key.len() as u32)
     }
 
-    pub fn get(&self, KeySpan(start, len): KeySpan) -> &[u8] {
+    pub(super) fn get(&self, KeySpan(start, len): KeySpan) -> &[u8] {
         &self.0[start as usize..][..len as usize]
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.0.len()
     }
 }

@@ -246,7 +246,7 @@ impl Shard {
 
 impl Upkeep {
     /// Whether a write may begin now.
-    pub fn admit_write(&mut self) -> bool {
+    pub(crate) fn admit_write(&mut self) -> bool {
         let is_admitted = self.lead_batches.is_none_or(|count| count >= BATCHES_PER_WRITE);
         self.lead_batches = self.lead_batches.map(|count| if is_admitted { 0 } else { count });
         is_admitted
@@ -425,7 +425,7 @@ fn take_files<'a>(
 
 impl Pass {
     /// Blocks. Returns the bytes written.
-    pub fn run_batch(&mut self, report: &mut TaskReport) -> Result<u64, String> {
+    pub(crate) fn run_batch(&mut self, report: &mut TaskReport) -> Result<u64, String> {
         if !std::mem::replace(&mut self.is_sorted, true) {
             self.records.sort_unstable_by_key(|(reference, _)| std::cmp::Reverse(reference.id()));
         }

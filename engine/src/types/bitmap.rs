@@ -13,7 +13,7 @@ const FANOUT: usize = 16;
 const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
 
 #[derive(Clone)]
-pub struct Bitmap {
+pub(crate) struct Bitmap {
     root: Node,
     len: usize,
     /// The levels of branches above the pages.
@@ -30,17 +30,17 @@ enum Node {
 
 impl Bitmap {
     /// `len` counts bytes, and is not 0.
-    pub fn new(len: usize) -> Bitmap {
+    pub(crate) fn new(len: usize) -> Bitmap {
         let depth = ((len - 1) / PAGE_BYTES).checked_ilog(FANOUT).map_or(0, |log| log + 1);
         Bitmap { root: Node::Zeros, len, depth }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Truncates, or appends zeros. `len` is not 0.
-    pub fn resize(&mut self, len: usize) {
+    pub(crate) fn resize(&mut self, len: usize) {
         let (depth, last) = (Bitmap::new(len).depth, (len.min(self.len) - 1) / PAGE_BYTES);
         self.len = len;
         let (page_len, mut node) = (self.page_len(last), &mut self.root);
@@ -70,7 +70,7 @@ impl Bitmap {
     }
 
     /// The memory once all pages are allocated. Counting it from the start reserves it.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let pages = self.len.div_ceil(PAGE_BYTES);
         let branches: usize = (1..=self.depth).map(|level| pages.div_ceil(FANOUT.pow(level))).sum();
         (pages - 1) * alloc_size(ARC_HEADER_BYTES + PAGE_BYTES)
@@ -78,17 +78,17 @@ impl Bitmap {
             + branches * alloc_size(ARC_HEADER_BYTES + FANOUT * size_of::<Node>())
     }
 
-    pub fn get(&self, bit: usize) -> bool {
+    pub(crate) fn get(&self, bit: usize) -> bool {
         let page = self.page(bit / 8 / PAGE_BYTES);
         page.is_some_and(|page| page[bit / 8 % PAGE_BYTES] >> (bit % 8) & 1 == 1)
     }
 
-    pub fn set(&mut self, bit: usize) {
+    pub(crate) fn set(&mut self, bit: usize) {
         self.page_mut(bit / 8 / PAGE_BYTES)[bit / 8 % PAGE_BYTES] |= 1 << (bit % 8);
     }
 
     /// Appends `len` bytes from `offset` on.
-    pub fn read(&self, offset: usize, len: usize, out: &mut Vec<u8>) {
+    pub(crate) fn read(&self, offset: usize, len: usize, out: &mut Vec<u8>) {
         out.reserve(len);
         for (number, start, len) in spans(offset, len) {
             match self.page(number) {
@@ -99,7 +99,7 @@ impl Bitmap {
     }
 
     /// Fills `out` with the bytes from `offset` on, and with zeros beyond the end.
-    pub fn copy_to(&self, offset: usize, out: &mut [u8]) {
+    pub(crate) fn copy_to(&self, offset: usize, out: &mut [u8]) {
         out.fill(0);
         let mut at = 0;
         for (number, start, len) in spans(offset, out.len().min(self.len.saturating_sub(offset))) {
@@ -110,7 +110,7 @@ impl Bitmap {
         }
     }
 
-    pub fn write(&mut self, offset: usize, mut bytes: &[u8]) {
+    pub(crate) fn write(&mut self, offset: usize, mut bytes: &[u8]) {
         for (number, start, len) in spans(offset, bytes.len()) {
             let (part, rest) = bytes.split_at(len);
             if self.page(number).is_some() || part != &[0; PAGE_BYTES][..len] {
@@ -121,7 +121,7 @@ impl Bitmap {
     }
 
     /// `None` if the page was never written.
-    pub fn page(&self, number: usize) -> Option<&[u8]> {
+    pub(crate) fn page(&self, number: usize) -> Option<&[u8]> {
         let mut node = &self.root;
         for index in path(self.depth, number) {
             let Node::Branch(children) = node else { return None };
@@ -131,7 +131,7 @@ impl Bitmap {
     }
 
     /// Frees up to `budget` nodes, and deducts them. Returns true once all are gone.
-    pub fn drain(&mut self, budget: &mut usize) -> bool {
+    pub(crate) fn drain(&mut self, budget: &mut usize) -> bool {
         self.root.drain(budget)
     }
 

@@ -76,12 +76,12 @@ impl Extension {
         }
     }
 
-    pub fn as_packed(&self) -> Option<&[u8]> {
+    pub(crate) fn as_packed(&self) -> Option<&[u8]> {
         if let Form::A(bytes) = self.0.get() { bytes.get(1..) } else { None }
     }
 
     /// Replaces a range of a packed value with the concatenated parts.
-    pub fn splice_packed(&mut self, range: Range<usize>, parts: &[&[u8]]) {
+    pub(crate) fn splice_packed(&mut self, range: Range<usize>, parts: &[&[u8]]) {
         let Form::A(mut bytes) = self.0.get_mut() else { panic!("the value is not packed") };
         bytes.splice(1 + range.start..1 + range.end, parts);
         bytes.shrink_if_sparse();
@@ -93,7 +93,10 @@ impl Extension {
     }
 
     /// Changes the object. `None` if the value is not a `T`.
-    pub fn with_object<T: Object, R>(&mut self, change: impl FnOnce(&mut T) -> R) -> Option<R> {
+    pub(crate) fn with_object<T: Object, R>(
+        &mut self,
+        change: impl FnOnce(&mut T) -> R,
+    ) -> Option<R> {
         let Form::B(mut boxed) = self.0.get_mut() else { return None };
         (&mut *boxed.object as &mut dyn Any).downcast_mut().map(change)
     }

@@ -6,17 +6,17 @@ use crate::codec::{Reader, put_bytes};
 use crate::limits::CHECKPOINT_PIECE_BYTES;
 use crate::value::walk::Piece;
 
-pub fn edits(value: &Extension) -> Edits {
+pub(crate) fn edits(value: &Extension) -> Edits {
     (value.kind().edits)(value)
 }
 
-pub fn write(value: &Extension, out: &mut Vec<u8>) {
+pub(crate) fn write(value: &Extension, out: &mut Vec<u8>) {
     out.push(value.kind().id);
     edits(value).for_each(|edit| put_bytes(out, &edit));
 }
 
 /// Applies an image to a blank value, or a piece to the result of the earlier pieces.
-pub fn apply(value: &mut Extension, content: &[u8]) -> Option<()> {
+pub(crate) fn apply(value: &mut Extension, content: &[u8]) -> Option<()> {
     let mut reader = Reader::new(content);
     let kind = ValueType::by_id(reader.u8().ok()?).filter(|it| value.is_blank() || value.is(it))?;
     while !reader.is_empty() {
@@ -26,7 +26,7 @@ pub fn apply(value: &mut Extension, content: &[u8]) -> Option<()> {
 }
 
 /// A snapshot being written in pieces. It is independent of what happens to its key.
-pub struct Pieces {
+pub(crate) struct Pieces {
     edits: Edits,
     /// Outlives `edits`, so that the data can be freed incrementally.
     snapshot: Extension,
@@ -34,13 +34,13 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    pub fn new(value: &Extension) -> Pieces {
+    pub(crate) fn new(value: &Extension) -> Pieces {
         Pieces { edits: edits(value), snapshot: value.snapshot(), ordinal: 0 }
     }
 
     /// Returns the next piece. The whole value counts as one element, so `elements` is 1 in the
     /// last piece and 0 in the others.
-    pub fn next_piece(&mut self) -> Piece {
+    pub(crate) fn next_piece(&mut self) -> Piece {
         let mut bytes = vec![self.snapshot.kind().id];
         let is_full = self.edits.any(|edit| {
             put_bytes(&mut bytes, &edit);
@@ -50,7 +50,7 @@ impl Pieces {
         Piece { elements: u64::from(!is_full), ordinal: self.ordinal, bytes }
     }
 
-    pub fn into_snapshot(self) -> Extension {
+    pub(crate) fn into_snapshot(self) -> Extension {
         self.snapshot
     }
 }

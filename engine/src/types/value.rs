@@ -277,7 +277,7 @@ pub fn type_name(value: ValueRef<'_>) -> &'static str {
 }
 
 /// The name that OBJECT ENCODING reports.
-pub fn encoding_of(value: ValueRef<'_>) -> &'static str {
+pub(crate) fn encoding_of(value: ValueRef<'_>) -> &'static str {
     match value {
         ValueRef::List(list) => list.encoding(),
         ValueRef::Set(set) => set.encoding(),
@@ -291,7 +291,7 @@ pub fn encoding_of(value: ValueRef<'_>) -> &'static str {
 }
 
 /// The name that OBJECT ENCODING reports for a string.
-pub fn string_encoding(value: ValueRef<'_>) -> Option<&'static str> {
+pub(crate) fn string_encoding(value: ValueRef<'_>) -> Option<&'static str> {
     match value {
         ValueRef::Integer(_) => Some("int"),
         ValueRef::Embedded(text) if text.len() <= crate::limits::EMBSTR_BYTES_MAX => Some("embstr"),

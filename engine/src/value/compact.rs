@@ -92,7 +92,7 @@ impl<A: ThinOwned, B: ThinOwned, C: ThinOwned> Compact<A, B, C> {
     }
 
     /// The size of the top-level allocation.
-    pub fn block_bytes(&self) -> usize {
+    pub(crate) fn block_bytes(&self) -> usize {
         let (raw, tag) = unpack(self.word);
         // SAFETY: by the invariant the pointer is of the form that the tag names. The second
         // owner is only read, while `self` is borrowed, and never dropped.

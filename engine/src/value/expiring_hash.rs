@@ -16,7 +16,7 @@ use crate::rng::Rng;
 use crate::table::alloc_size;
 
 /// The latest deadline that Redis stores. A double holds it exactly.
-pub const DEADLINE_MS_MAX: i64 = (1 << 48) - 1;
+pub(crate) const DEADLINE_MS_MAX: i64 = (1 << 48) - 1;
 
 /// The ordinal of a checkpoint's pieces that hold deadlines.
 pub(crate) const DEADLINES_ORDINAL: u64 = 1;
@@ -86,7 +86,7 @@ impl ExpiringHash {
     }
 
     /// False if the field is absent or the time is out of range.
-    pub fn set_deadline(
+    pub(crate) fn set_deadline(
         &mut self,
         field: &[u8],
         at_ms: i64,
@@ -145,7 +145,7 @@ impl ExpiringHash {
     }
 
     /// Begins a snapshot iteration. Returns false, and does nothing, if the fields are packed.
-    pub fn begin_walk(&mut self) -> bool {
+    pub(crate) fn begin_walk(&mut self) -> bool {
         let has_begun = self.fields.begin_walk();
         if has_begun && !self.deadlines.begin_walk() {
             let piece = self.snapshot_deadlines.insert(Box::default());
@@ -159,7 +159,7 @@ impl ExpiringHash {
     }
 
     /// Yields all fields, then all deadlines. A walk that began on the plain hash has no deadlines.
-    pub fn next_piece(&mut self) -> Option<Piece> {
+    pub(crate) fn next_piece(&mut self) -> Option<Piece> {
         self.fields.next_piece().or_else(|| {
             let snapshot = self.snapshot_deadlines.take().map(|piece| *piece);
             let piece = snapshot.or_else(|| self.deadlines.next_piece())?;
@@ -167,7 +167,7 @@ impl ExpiringHash {
         })
     }
 
-    pub fn end_walk(&mut self) {
+    pub(crate) fn end_walk(&mut self) {
         self.fields.end_walk();
         self.deadlines.end_walk();
         self.snapshot_deadlines = None;
@@ -242,7 +242,7 @@ impl<'a> LiveFields<'a> {
     }
 
     /// A function that chooses a pair by random bits.
-    pub fn chooser(self) -> impl Fn(u64) -> Option<Pair<'a>> {
+    pub(crate) fn chooser(self) -> impl Fn(u64) -> Option<Pair<'a>> {
         // Rejection sampling would be slow if nearly all fields have expired.
         let live_pairs: Option<Vec<_>> =
             (self.len() * 16 < self.fields.len()).then(|| self.iter().collect());

@@ -9,7 +9,7 @@
 //! Invariant: the packed form keeps its pairs in the order in which their fields were first set.
 
 use small::{Pairs, encode_length};
-pub use view::HashRef;
+pub(crate) use view::HashRef;
 
 use super::compact::{Compact, Form};
 use super::limits::EncodingLimits;
@@ -137,7 +137,7 @@ impl Hash {
     }
 
     /// An empty hash, encoded and presized for `len` fields.
-    pub fn with_room(len: usize, limits: &EncodingLimits, hasher: &Hasher64) -> Self {
+    pub(crate) fn with_room(len: usize, limits: &EncodingLimits, hasher: &Hasher64) -> Self {
         if len <= limits.hash_max_listpack_entries {
             return Self::new();
         }
@@ -172,7 +172,8 @@ impl Hash {
     }
 
     /// Length of a field's value; 0 where there is none.
-    pub fn value_len(&self, field: &[u8]) -> usize {
+    #[cfg(test)]
+    pub(crate) fn value_len(&self, field: &[u8]) -> usize {
         self.get(field).map_or(0, <[u8]>::len)
     }
 
@@ -260,7 +261,7 @@ impl Hash {
     }
 
     /// Begins a snapshot iteration. Returns false, and does nothing, for a compact encoding.
-    pub fn begin_walk(&mut self) -> bool {
+    pub(crate) fn begin_walk(&mut self) -> bool {
         if let Form::B(mut large) = self.repr.get_mut() {
             large.walk = Some(TableWalk::begin(&mut large.table));
             return true;
@@ -269,13 +270,13 @@ impl Hash {
     }
 
     /// The snapshot's next piece, or `None` at the end.
-    pub fn next_piece(&mut self) -> Option<Piece> {
+    pub(crate) fn next_piece(&mut self) -> Option<Piece> {
         let Form::B(mut large) = self.repr.get_mut() else { return None };
         let Large { table, walk, .. } = &mut **large;
         walk.as_mut()?.next_piece(table, put_pair)
     }
 
-    pub fn end_walk(&mut self) {
+    pub(crate) fn end_walk(&mut self) {
         if let Form::B(mut large) = self.repr.get_mut() {
             large.walk = None;
             large.table.end_walk();

@@ -23,7 +23,7 @@ pub struct IntSetRef<'a> {
 }
 
 /// Parses canonical decimal text: exactly the strings that Redis stores as integers.
-pub fn parse_integer(text: &[u8]) -> Option<i64> {
+pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
@@ -54,7 +54,7 @@ impl<'a> IntSetRef<'a> {
         Self { bytes }
     }
 
-    pub fn to_int_set(self) -> IntSet {
+    pub(crate) fn to_int_set(self) -> IntSet {
         IntSet { bytes: ThinBytes::from(self.bytes) }
     }
 

@@ -21,8 +21,10 @@ pub mod thin;
 pub mod walk;
 pub mod zset;
 
-pub use expiring_hash::{ExpiringHash, LiveFields};
-pub use hash::{Hash, HashRef};
+pub use expiring_hash::ExpiringHash;
+pub(crate) use expiring_hash::LiveFields;
+pub use hash::Hash;
+pub(crate) use hash::HashRef;
 pub use list::List;
 pub use set::Set;
 pub use stream::Stream;

@@ -81,7 +81,7 @@ impl<'a> PackedRef<'a> {
     }
 
     /// The position before another (or before the end).
-    pub fn prev(self, position: usize) -> Option<usize> {
+    pub(crate) fn prev(self, position: usize) -> Option<usize> {
         if position <= COUNT_BYTES {
             return None;
         }
@@ -133,7 +133,7 @@ impl<'a> PackedRef<'a> {
     }
 
     /// Entries of a range of indices.
-    pub fn iter_range(self, range: std::ops::Range<usize>) -> Iter<'a> {
+    pub(crate) fn iter_range(self, range: std::ops::Range<usize>) -> Iter<'a> {
         let len = self.len();
         let end = range.end.min(len);
         let Some(front) = self.seek(range.start).filter(|_| range.start < end) else {
@@ -147,7 +147,7 @@ impl<'a> PackedRef<'a> {
         self.bytes
     }
 
-    pub fn to_packed(self) -> Packed {
+    pub(crate) fn to_packed(self) -> Packed {
         Packed { bytes: ThinBytes::from(self.bytes) }
     }
 
@@ -157,7 +157,7 @@ impl<'a> PackedRef<'a> {
     }
 
     /// Pairs of a range of indices of entries, both even.
-    pub fn pairs_range(
+    pub(crate) fn pairs_range(
         self,
         range: std::ops::Range<usize>,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + Clone {
@@ -271,7 +271,7 @@ impl Packed {
     }
 
     /// Inserts before `position`. `usize::MAX` appends.
-    pub fn insert_at(&mut self, position: usize, data: &[u8]) {
+    pub(crate) fn insert_at(&mut self, position: usize, data: &[u8]) {
         if self.bytes.is_empty() {
             self.bytes.extend_from_slice(&[0; COUNT_BYTES]);
         }
@@ -287,7 +287,7 @@ impl Packed {
     }
 
     /// Changes the data of the entry at a position.
-    pub fn replace_at(&mut self, position: usize, data: &[u8]) {
+    pub(crate) fn replace_at(&mut self, position: usize, data: &[u8]) {
         let (start, len) = self.view().data(position);
         if len == data.len() {
             self.bytes[start..start + len].copy_from_slice(data);
@@ -299,7 +299,7 @@ impl Packed {
     }
 
     /// Deletes up to `count` entries from a position on; returns the number deleted.
-    pub fn delete_at(&mut self, position: usize, count: usize) -> usize {
+    pub(crate) fn delete_at(&mut self, position: usize, count: usize) -> usize {
         let mut end = position;
         let mut deleted = 0;
         while deleted < count && end < self.bytes.len() {
@@ -348,7 +348,7 @@ impl Packed {
     }
 
     /// Moves all entries of `other` to the front. Neither may be empty. `other` keeps its capacity.
-    pub fn take_in_front(&mut self, other: &mut Self, block_bytes_max: usize) {
+    pub(crate) fn take_in_front(&mut self, other: &mut Self, block_bytes_max: usize) {
         let (len, entries) = (self.len() + other.len(), &other.bytes[COUNT_BYTES..]);
         self.reserve_bytes(entries.len(), block_bytes_max);
         self.bytes.insert(COUNT_BYTES, entries);
@@ -356,7 +356,7 @@ impl Packed {
         other.bytes.truncate(0);
     }
 
-    pub fn shrink_to_fit(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         self.bytes.shrink_to_fit();
     }
 
@@ -402,7 +402,7 @@ impl<'a> FromIterator<&'a [u8]> for Packed {
 }
 
 /// The encoded size of an entry with `data_len` bytes.
-pub fn packed_bytes(data_len: usize) -> usize {
+pub(crate) fn packed_bytes(data_len: usize) -> usize {
     let size = data_len + if data_len < usize::from(LONG) { 1 } else { 5 };
     size + back_bytes(size)
 }

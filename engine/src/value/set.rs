@@ -123,7 +123,7 @@ fn put_member(member: &ThinBytes, out: &mut Vec<u8>) {
 
 impl Set {
     /// Prefetches for looking up these elements.
-    pub fn prefetch_all<'k>(&self, members: impl Iterator<Item = &'k [u8]>) {
+    pub(crate) fn prefetch_all<'k>(&self, members: impl Iterator<Item = &'k [u8]>) {
         if let Form::C(large) = self.repr.get() {
             large.table.prefetch(members);
         }
@@ -134,7 +134,12 @@ impl Set {
     }
 
     /// An empty set in the encoding that Redis chooses for `len` members, starting with `first`.
-    pub fn for_len(first: &[u8], len: usize, limits: &EncodingLimits, hasher: &Hasher64) -> Self {
+    pub(crate) fn for_len(
+        first: &[u8],
+        len: usize,
+        limits: &EncodingLimits,
+        hasher: &Hasher64,
+    ) -> Self {
         let form = if parse_integer(first).is_some() && len <= limits.set_max_intset_entries {
             Form::A(IntSet::new())
         } else if len <= limits.set_max_listpack_entries {
@@ -146,7 +151,7 @@ impl Set {
     }
 
     /// An empty set, presized as a table if `len` members require one.
-    pub fn with_room(len: usize, limits: &EncodingLimits, hasher: &Hasher64) -> Self {
+    pub(crate) fn with_room(len: usize, limits: &EncodingLimits, hasher: &Hasher64) -> Self {
         if len <= limits.set_max_intset_entries.max(limits.set_max_listpack_entries) {
             return Self::new();
         }
@@ -185,7 +190,7 @@ impl Set {
     }
 
     /// Converts to a table if `len` members exceed the threshold, as Redis does before SADD.
-    pub fn expect_len(&mut self, len: usize, limits: &EncodingLimits, hasher: &Hasher64) {
+    pub(crate) fn expect_len(&mut self, len: usize, limits: &EncodingLimits, hasher: &Hasher64) {
         let max = match self.repr.get() {
             Form::A(_) => limits.set_max_intset_entries,
             Form::B(_) => limits.set_max_listpack_entries,
@@ -197,7 +202,7 @@ impl Set {
     }
 
     /// Converts a table back to the packed encoding, if the members fit.
-    pub fn repack(&mut self, limits: &EncodingLimits, hasher: &Hasher64) {
+    pub(crate) fn repack(&mut self, limits: &EncodingLimits, hasher: &Hasher64) {
         let Form::C(large) = self.repr.get() else { return };
         if large.walk.is_some() {
             // The table holds the state of the snapshot iteration.
@@ -340,7 +345,7 @@ impl Set {
     }
 
     /// Begins a snapshot iteration. Returns false, and does nothing, for a compact encoding.
-    pub fn begin_walk(&mut self) -> bool {
+    pub(crate) fn begin_walk(&mut self) -> bool {
         if let Form::C(mut large) = self.repr.get_mut() {
             large.walk = Some(TableWalk::begin(&mut large.table));
             return true;
@@ -349,13 +354,13 @@ impl Set {
     }
 
     /// The snapshot's next piece, or `None` at the end.
-    pub fn next_piece(&mut self) -> Option<Piece> {
+    pub(crate) fn next_piece(&mut self) -> Option<Piece> {
         let Form::C(mut large) = self.repr.get_mut() else { return None };
         let Large { table, walk, .. } = &mut **large;
         walk.as_mut()?.next_piece(table, put_member)
     }
 
-    pub fn end_walk(&mut self) {
+    pub(crate) fn end_walk(&mut self) {
         if let Form::C(mut large) = self.repr.get_mut() {
             large.walk = None;
             large.table.end_walk();

@@ -34,7 +34,7 @@ impl Text {
     }
 
     /// Overwrites bytes from `offset` on. Zeros fill a gap before it.
-    pub fn write_at(&mut self, offset: usize, bytes: &[u8]) {
+    pub(crate) fn write_at(&mut self, offset: usize, bytes: &[u8]) {
         if offset + bytes.len() >= SHARED_BYTES_MIN && self.shared().is_none() {
             *self = SharedBytes::from(self.to_vec()).into();
         }

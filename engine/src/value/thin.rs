@@ -159,7 +159,7 @@ impl ThinBytes {
         }
     }
 
-    pub fn shrink_to_fit(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         let len = self.len();
         if len == 0 {
             *self = Self::new();
@@ -169,7 +169,7 @@ impl ThinBytes {
     }
 
     /// Shrinks the allocation if less than half is in use.
-    pub fn shrink_if_sparse(&mut self) {
+    pub(crate) fn shrink_if_sparse(&mut self) {
         if self.capacity() > 32 && self.len() < self.capacity() / 2 {
             // A copy, because the allocator shrinks to half a block in place and frees nothing.
             *self = Self::from(&self[..]);

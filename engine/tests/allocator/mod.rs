@@ -9,7 +9,7 @@ use std::ffi::c_void;
 static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
 
 /// The total size of the live blocks in this thread's heap, including size class padding.
-pub fn allocated_bytes() -> usize {
+pub(crate) fn allocated_bytes() -> usize {
     unsafe extern "C" fn add(
         _: *const allocator::ffi::mi_heap_t,
         area: *const allocator::ffi::mi_heap_area_t,

@@ -7,7 +7,7 @@ use crate::ids::{Index, ShardId, Term};
 use crate::version::UnsupportedVersion;
 
 /// Version 1 had no group metadata.
-pub const FORMAT_VERSION: u32 = 2;
+pub(crate) const FORMAT_VERSION: u32 = 2;
 /// Marks the label page of an encrypted file. Older binaries refuse it as a newer format.
 const VERSION_ENCRYPTED: u32 = 3;
 /// Marks a file whose group metadata is too long for the header, and is in the first block.
@@ -17,10 +17,10 @@ const VERSION_REFERENCES: u32 = 5;
 /// Header, trailer and the unit of the file's length.
 pub const PAGE_BYTES: usize = 4096;
 /// Longest contents that a header carries.
-pub const CONTENTS_BYTES_MAX: usize = 4000;
+pub(crate) const CONTENTS_BYTES_MAX: usize = 4000;
 /// Longest payload of a block: a reader never takes more memory than this for one.
-pub const PAYLOAD_BYTES_MAX: usize = 2 << 30;
-pub const BLOCK_HEADER_BYTES: usize = 24;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 2 << 30;
+pub(crate) const BLOCK_HEADER_BYTES: usize = 24;
 
 const MAGIC: &[u8; 8] = b"QUORCKP1";
 const END_MAGIC: &[u8; 8] = b"QUORCKPE";
@@ -353,7 +353,7 @@ pub(super) fn decode_header(header: &[u8; PAGE_BYTES]) -> Result<Summary, FileEr
 }
 
 /// The header and trailer of a file of this length, both whole.
-pub fn decode_summary(
+pub(crate) fn decode_summary(
     header: &[u8; PAGE_BYTES],
     trailer: &[u8; PAGE_BYTES],
     file_bytes: u64,

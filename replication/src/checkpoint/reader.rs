@@ -174,7 +174,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
 }
 
 impl Chain {
-    pub fn new(summary: &Summary) -> Chain {
+    pub(super) fn new(summary: &Summary) -> Chain {
         Chain {
             start_crc: start_crc(&summary.identity, &summary.contents),
             previous_crc: summary.header_crc,
@@ -186,7 +186,12 @@ impl Chain {
     }
 
     /// Takes the whole block at the start of `bytes`, which is at `offset` in the file.
-    pub fn add(&mut self, header: BlockHeader, bytes: &[u8], offset: u64) -> Result<(), FileError> {
+    pub(super) fn add(
+        &mut self,
+        header: BlockHeader,
+        bytes: &[u8],
+        offset: u64,
+    ) -> Result<(), FileError> {
         let (fixed, rest) = bytes.split_at(BLOCK_HEADER_BYTES);
         let stored = &rest[..header.stored_bytes];
         let damaged = |what| Err(FileError::Damaged { offset, what });
@@ -214,7 +219,7 @@ impl Chain {
         Ok(())
     }
 
-    pub fn check_totals(&self, summary: &Summary) -> Result<(), FileError> {
+    pub(crate) fn check_totals(&self, summary: &Summary) -> Result<(), FileError> {
         let Summary { blocks, payload_bytes, digest, last_crc, end, .. } = *summary;
         let counts_match = (self.blocks, self.payload_bytes) == (blocks, payload_bytes);
         let digest_matches = self.digest == digest || Fault::BlocksUnchecked.is_injected();

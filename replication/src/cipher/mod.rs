@@ -115,7 +115,7 @@ pub enum CipherError {
 
 impl CipherError {
     /// If true, the data may be intact, and must not be treated as corrupt.
-    pub fn lacks_key(self) -> bool {
+    pub(crate) fn lacks_key(self) -> bool {
         matches!(self, CipherError::NoKeys(_) | CipherError::UnknownKey(_))
     }
 }

@@ -153,7 +153,7 @@ impl Group {
     }
 
     /// How many entries a member lacks. `None` unless this node leads and the member is active.
-    pub fn lag_of_member(&self, node: NodeId) -> Option<u64> {
+    pub(crate) fn lag_of_member(&self, node: NodeId) -> Option<u64> {
         if self.role() != Role::Leader {
             return None;
         }

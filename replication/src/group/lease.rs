@@ -16,7 +16,7 @@ use faults::Fault;
 use std::collections::VecDeque;
 
 /// The tolerated difference between two nodes' clock rates.
-pub const DRIFT_PER_MILLE: u64 = 50;
+pub(crate) const DRIFT_PER_MILLE: u64 = 50;
 
 /// Full-lease rounds after a late or slow round: about five seconds by default.
 const FULL_ROUNDS: u32 = 64;
@@ -66,7 +66,7 @@ pub struct Lease {
 
 impl Lease {
     /// Begins a round, unless the last one has been in flight for less than `retry_ns`.
-    pub fn begin_round(&mut self, now_ns: u64, retry_ns: u64) -> Option<LeaseRound> {
+    pub(crate) fn begin_round(&mut self, now_ns: u64, retry_ns: u64) -> Option<LeaseRound> {
         let is_pending =
             self.in_flight.back().is_some_and(|(_, since_ns)| now_ns < since_ns + retry_ns);
         if is_pending || self.given_up {
@@ -90,7 +90,7 @@ impl Lease {
     }
 
     /// A majority has confirmed this round, and does not vote within `timeout_ns`.
-    pub fn on_confirmed(&mut self, round: LeaseRound, timeout_ns: u64) {
+    pub(crate) fn on_confirmed(&mut self, round: LeaseRound, timeout_ns: u64) {
         if let Some(since_ns) = self.start_of(round) {
             self.in_flight.retain(|(pending, _)| pending.number > round.number);
             let lease_ns = lease_ns(timeout_ns);
@@ -116,7 +116,7 @@ impl Lease {
     }
 
     /// Time until renewal is due.
-    pub fn fresh_ns(&self, now_ns: u64) -> u64 {
+    pub(crate) fn fresh_ns(&self, now_ns: u64) -> u64 {
         self.renewal_ns.saturating_sub(now_ns)
     }
 
@@ -137,7 +137,7 @@ impl Lease {
         self.in_flight.clear();
     }
 
-    pub fn is_given_up(&self) -> bool {
+    pub(crate) fn is_given_up(&self) -> bool {
         self.given_up
     }
 

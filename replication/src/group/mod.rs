@@ -52,9 +52,9 @@ use std::collections::VecDeque;
 
 pub use admission::LogLoss;
 use bytes::Bytes;
-pub use entry::{Entry, EntryKind, Members, SnapshotMeta, Vote};
+pub(crate) use entry::EntryKind;
+pub use entry::{Entry, Members, SnapshotMeta, Vote};
 use faults::Fault;
-pub use lease::DRIFT_PER_MILLE;
 use lease::Lease;
 use promise::Promise;
 use protobuf::Message as _;

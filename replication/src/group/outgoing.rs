@@ -8,7 +8,7 @@ use crate::buggify::{Point, takes_rare_path};
 use crate::ids::Index;
 use crate::link::PART_BYTES;
 
-pub fn to_envelope(message: &Message) -> Option<Envelope> {
+pub(crate) fn to_envelope(message: &Message) -> Option<Envelope> {
     let checkpoint = (message.get_msg_type() == MessageType::MsgSnapshot)
         .then(|| Index(message.get_snapshot().get_metadata().index));
     let (bytes, long_entry) = match message.entries.last() {
@@ -29,7 +29,7 @@ pub fn to_envelope(message: &Message) -> Option<Envelope> {
 /// The crate's `batch_append` must stay off: it merges entries into an earlier empty append
 /// regardless of that message's index. A follower that had requested a resend would place them
 /// after that index, and acknowledge more than it has.
-pub fn drop_superseded(messages: &mut Vec<Message>) {
+pub(crate) fn drop_superseded(messages: &mut Vec<Message>) {
     let mut kept_count = 0;
     for index in 0..messages.len() {
         if is_superseded(&messages[index], &messages[index + 1..]) {

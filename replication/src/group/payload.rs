@@ -224,14 +224,14 @@ pub fn said_version(entry: &Entry) -> Version {
 }
 
 /// The cluster version in an encoded membership change.
-pub fn version_of_change(bytes: &[u8]) -> Version {
+pub(crate) fn version_of_change(bytes: &[u8]) -> Version {
     let change = ConfChangeV2::parse_from_bytes(bytes).ok();
     let roster = change.and_then(|change| Roster::decode(&change.context));
     roster.map_or(Version(1), |roster| roster.version)
 }
 
 /// Converts a log record to a Raft entry. `None` if the record is not an entry.
-pub fn from_record<P: Deref<Target = [u8]>>(record: &PositionedRecord<P>) -> Option<Entry> {
+pub(crate) fn from_record<P: Deref<Target = [u8]>>(record: &PositionedRecord<P>) -> Option<Entry> {
     let PositionedRecord { index, term, decided, .. } = *record;
     let (kind, payload) = match &record.content {
         Content::Change { payload } => (EntryKind::Members, Bytes::copy_from_slice(payload)),

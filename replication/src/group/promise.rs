@@ -16,7 +16,7 @@ use super::SHORT_LEASE_ROUND;
 use super::lease::LeaseLength;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Promise {
+pub(super) struct Promise {
     /// Ticks for which this node votes for no node, not even itself.
     ticks_left: usize,
     /// The part of `ticks_left` that may back a lease.
@@ -26,30 +26,30 @@ pub struct Promise {
 
 impl Promise {
     /// The promise assumed at startup. A sole voter cannot have made one.
-    pub fn at_startup(election_ticks: usize, is_sole_voter: bool) -> Promise {
+    pub(super) fn at_startup(election_ticks: usize, is_sole_voter: bool) -> Promise {
         let has_no_promise = is_sole_voter || Fault::VoteAtOnce.is_injected();
         let ticks_left = if has_no_promise { 0 } else { election_ticks };
         Promise { ticks_left, leased_ticks: ticks_left, election_ticks }
     }
 
     /// The first tick after a promise may be partial, so a lease is one tick shorter.
-    pub fn tick(&mut self) {
+    pub(super) fn tick(&mut self) {
         self.advance(1);
     }
 
     /// Applies several ticks at once.
-    pub fn advance(&mut self, ticks: usize) {
+    pub(super) fn advance(&mut self, ticks: usize) {
         self.ticks_left = self.ticks_left.saturating_sub(ticks);
         self.leased_ticks = self.leased_ticks.saturating_sub(ticks);
     }
 
     /// Ticks that can pass without ending the promise.
-    pub fn skippable_ticks(self) -> usize {
+    pub(super) fn skippable_ticks(self) -> usize {
         self.ticks_left.saturating_sub(1)
     }
 
     /// Renews the promise on a leader's message, whose reply may confirm `lease`.
-    pub fn renew(&mut self, lease: Option<LeaseLength>) {
+    pub(super) fn renew(&mut self, lease: Option<LeaseLength>) {
         if !Fault::PromiseForgotten.is_injected() {
             self.ticks_left = self.election_ticks;
             let ticks = lease.map_or(0, |length| length.ticks(self.election_ticks));
@@ -58,19 +58,19 @@ impl Promise {
     }
 
     /// Drops the ticks on which no lease rests. Returns their number.
-    pub fn shorten(&mut self) -> usize {
+    pub(crate) fn shorten(&mut self) -> usize {
         let dropped = self.ticks_left - self.leased_ticks;
         self.ticks_left = self.leased_ticks;
         dropped
     }
 
-    pub fn is_active(self) -> bool {
+    pub(super) fn is_active(self) -> bool {
         self.ticks_left > 0
     }
 
     /// Whether this vote request must be ignored. A leadership transfer is exempt: that leader has
     /// given up its lease for the term, and older leases expired before its election.
-    pub fn forbids(self, message: &Message) -> bool {
+    pub(super) fn forbids(self, message: &Message) -> bool {
         let kind = message.get_msg_type();
         self.is_active()
             && matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)
@@ -79,7 +79,7 @@ impl Promise {
 }
 
 /// Whether only a leader sends this type of message.
-pub fn is_leader_message(message: &Message) -> bool {
+pub(crate) fn is_leader_message(message: &Message) -> bool {
     matches!(
         message.get_msg_type(),
         MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot
@@ -88,7 +88,7 @@ pub fn is_leader_message(message: &Message) -> bool {
 
 /// The longest lease that a reply to `message` may confirm. A reply also confirms earlier requests,
 /// and older binaries know only full leases.
-pub fn requested_lease(message: &Message) -> Option<LeaseLength> {
+pub(crate) fn requested_lease(message: &Message) -> Option<LeaseLength> {
     let kind = message.context.first()?;
     let is_short = *kind == SHORT_LEASE_ROUND || Fault::FullLeaseCutShort.is_injected();
     let length = if is_short { LeaseLength::Short } else { LeaseLength::Full };

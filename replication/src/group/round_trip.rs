@@ -70,18 +70,18 @@ impl Group {
 }
 
 impl RoundTrip {
-    pub fn on_round_confirmed(&mut self, began_ns: u64) {
+    pub(crate) fn on_round_confirmed(&mut self, began_ns: u64) {
         self.sample = Some(Sample::ConfirmedRound(began_ns));
     }
 
     /// The `raft` crate reads `priority` only in votes.
-    pub fn stamp(&self, message: &mut Message) {
+    pub(super) fn stamp(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat {
             message.priority = self.smoothed_ns as i64;
         }
     }
 
-    pub fn on_message(&mut self, message: &Message) {
+    pub(super) fn on_message(&mut self, message: &Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat {
             self.sample = message.priority.try_into().ok().map(Sample::LeadersEstimate);
         }

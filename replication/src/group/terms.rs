@@ -58,7 +58,7 @@ impl TermRuns {
     }
 
     /// The first entry of a later term.
-    pub fn first_above(&self, term: Term) -> Option<Index> {
+    pub(crate) fn first_above(&self, term: Term) -> Option<Index> {
         self.runs.iter().find(|(_, run_term)| *run_term > term).map(|(first, _)| *first)
     }
 
@@ -71,7 +71,7 @@ impl TermRuns {
     }
 
     /// Drops the entries before this one.
-    pub fn cut_before(&mut self, index: Index) {
+    pub(crate) fn cut_before(&mut self, index: Index) {
         if self.last().is_none_or(|last| index > last) {
             return self.runs.clear();
         }
@@ -84,7 +84,7 @@ impl TermRuns {
     }
 
     /// Drops the entries after this one.
-    pub fn cut_behind(&mut self, index: Index) {
+    pub(crate) fn cut_behind(&mut self, index: Index) {
         while self.runs.back().is_some_and(|(first, _)| *first > index) {
             self.runs.pop_back();
         }

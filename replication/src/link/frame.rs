@@ -64,13 +64,13 @@ impl FrameWriter {
     }
 
     /// Appends a non-final part of a message. [`FrameWriter::write`] appends the last one.
-    pub fn write_part(&mut self, part: Frame<'_>, message_bytes: usize, out: &mut Vec<u8>) {
+    pub(crate) fn write_part(&mut self, part: Frame<'_>, message_bytes: usize, out: &mut Vec<u8>) {
         assert!(part.payload.len() <= FRAME_BYTES_MAX, "{} bytes", part.payload.len());
         self.write_frame([PART, (usize::BITS - message_bytes.leading_zeros()) as u8], part, out);
     }
 
     /// Appends a short message, also between the parts of another one.
-    pub fn write_passing(&mut self, frame: Frame<'_>, out: &mut Vec<u8>) {
+    pub(crate) fn write_passing(&mut self, frame: Frame<'_>, out: &mut Vec<u8>) {
         assert!(frame.payload.len() <= FRAME_BYTES_MAX, "{} bytes", frame.payload.len());
         self.write_frame([INTERLEAVED, 0], frame, out);
     }

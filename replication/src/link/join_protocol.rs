@@ -32,7 +32,7 @@ use crate::version::{UnsupportedVersion, Version, Versions};
 
 pub const MAGIC: &[u8; 8] = b"QUORMEET";
 const VERSION: u16 = 3;
-pub const QUESTION_BYTES: usize = FIRST_BYTES;
+pub(crate) const QUESTION_BYTES: usize = FIRST_BYTES;
 const CHECKSUMMED_BYTES: usize = QUESTION_BYTES - 4;
 const ADDRESS_END: usize = 64;
 const CAPACITY_START: usize = 72;

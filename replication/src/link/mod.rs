@@ -29,10 +29,10 @@ mod tests;
 use crate::version::{UnsupportedVersion, Version};
 
 /// Versions of the protocol that this program speaks.
-pub const VERSIONS: std::ops::RangeInclusive<u16> = 3..=4;
+pub(crate) const VERSIONS: std::ops::RangeInclusive<u16> = 3..=4;
 
 /// The first version that allows a short message between the parts of a long one.
-pub const VERSION_OF_PASSING: u16 = 4;
+pub(crate) const VERSION_OF_PASSING: u16 = 4;
 
 /// Longest frame payload; a larger length means corruption. Groups keep their messages far smaller
 /// where possible, and a longer entry is sent in parts.

@@ -23,7 +23,7 @@ pub(super) struct Congestion {
 
 impl Congestion {
     /// Records a batch of background I/O, and returns the earliest start of its owner's next one.
-    pub fn charge(&mut self, now_ns: u64, bytes: u64) -> u64 {
+    pub(super) fn charge(&mut self, now_ns: u64, bytes: u64) -> u64 {
         let cost_ns = match self.halvings {
             0 => 0,
             halvings => {
@@ -37,7 +37,12 @@ impl Congestion {
     }
 
     /// Records a log write that has just ended. Returns the number of halvings when a period ends.
-    pub fn on_latency(&mut self, now_ns: u64, latency_ns: u64, is_saving: bool) -> Option<u32> {
+    pub(crate) fn on_latency(
+        &mut self,
+        now_ns: u64,
+        latency_ns: u64,
+        is_saving: bool,
+    ) -> Option<u32> {
         self.total_ns = self.total_ns + latency_ns;
         self.samples = self.samples + 1;
         self.has_background |=

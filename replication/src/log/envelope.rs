@@ -9,7 +9,7 @@ use crate::checksum;
 use crate::cipher::{Cipher, CipherError, Keyring, LABEL_BYTES, Label, TAG_BYTES};
 
 /// Bytes that encryption adds to a payload.
-pub const ENVELOPE_BYTES: usize = LABEL_BYTES + TAG_BYTES;
+pub(crate) const ENVELOPE_BYTES: usize = LABEL_BYTES + TAG_BYTES;
 
 /// Limit per derived key: far below the 360 GB that TLS 1.3 allows AES-GCM.
 const CIPHER_BYTES_MAX: u64 = 1 << 30;
@@ -38,7 +38,7 @@ impl Encryptor {
     }
 
     #[inline]
-    pub fn envelope_bytes(&self) -> usize {
+    pub(crate) fn envelope_bytes(&self) -> usize {
         if self.cipher.is_some() { ENVELOPE_BYTES } else { 0 }
     }
 

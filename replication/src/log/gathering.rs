@@ -29,14 +29,14 @@ pub(super) struct Gathering {
 impl Gathering {
     /// The device has become idle. `bytes` counts the ended write and the records that wait. Most
     /// of them are expected again.
-    pub fn begin(&mut self, purpose: Purpose, until_ns: u64, bytes: usize) {
+    pub(super) fn begin(&mut self, purpose: Purpose, until_ns: u64, bytes: usize) {
         self.purpose = purpose;
         self.expected_bytes = bytes * 3 / 4;
         self.until_ns = if self.backoff.takes_turn() { until_ns } else { 0 };
     }
 
     /// The time until which a write of this size waits for more records, if it does.
-    pub fn delay(&mut self, now_ns: u64, bytes: usize) -> Option<u64> {
+    pub(super) fn delay(&mut self, now_ns: u64, bytes: usize) -> Option<u64> {
         self.now_ns = now_ns;
         let waits = now_ns < self.until_ns && bytes < self.expected_bytes;
         if waits {
@@ -46,7 +46,7 @@ impl Gathering {
     }
 
     /// A write of this size starts. Delays become rare unless they pay.
-    pub fn end(&mut self, bytes: usize) {
+    pub(super) fn end(&mut self, bytes: usize) {
         self.until_ns = 0;
         let Some((since_ns, early_bytes)) = self.delayed.take() else { return };
         let late_bytes = bytes.saturating_sub(early_bytes);

@@ -144,7 +144,7 @@ fn take_piece<'a>(rest: &mut &'a [u8]) -> Option<Piece<'a>> {
 }
 
 impl JournalWriter {
-    pub fn new(header: JournalHeader, cores: usize) -> JournalWriter {
+    pub(super) fn new(header: JournalHeader, cores: usize) -> JournalWriter {
         let write_bytes = (header.size_bytes / JOURNAL_WRITE_PARTS) as usize;
         assert!(write_bytes >= BLOCK_BYTES && write_bytes.is_multiple_of(BLOCK_BYTES));
         JournalWriter {
@@ -161,17 +161,17 @@ impl JournalWriter {
     }
 
     /// The size of the next write, without padding. 0 if it has no piece.
-    pub fn open_bytes(&self) -> usize {
+    pub(crate) fn open_bytes(&self) -> usize {
         self.open.len()
     }
 
     /// The writes after the last one up to which all have completed.
-    pub fn writes_in_flight(&self) -> u64 {
+    pub(crate) fn writes_in_flight(&self) -> u64 {
         self.next_number - 1 - self.durable_number
     }
 
     /// Adds a piece to the next write. False if that write or the file has no room.
-    pub fn offer(&mut self, piece: Piece<'_>, range: RecordRange) -> bool {
+    pub(super) fn offer(&mut self, piece: Piece<'_>, range: RecordRange) -> bool {
         // The other half takes the writes that follow before one of them is durable.
         let oldest = self.needed.front().map_or(self.position, |write| write.position);
         let is_file_full = self.position - oldest > self.header.size_bytes / 2
@@ -197,7 +197,7 @@ impl JournalWriter {
     }
 
     /// Closes the next write. Returns its number, its offset in the file and its bytes.
-    pub fn take_write(&mut self) -> (u64, u64, BlockBuffer) {
+    pub(crate) fn take_write(&mut self) -> (u64, u64, BlockBuffer) {
         let next = self.spare_buffers.pop();
         let next = next.unwrap_or_else(|| BlockBuffer::with_capacity(self.open.capacity()));
         let (mut buffer, number) = (std::mem::replace(&mut self.open, next), self.next_number);
@@ -223,7 +223,7 @@ impl JournalWriter {
     }
 
     /// Records a successful write, and adds its records to `durable`.
-    pub fn on_write_done(
+    pub(super) fn on_write_done(
         &mut self,
         number: u64,
         mut buffer: BlockBuffer,
@@ -245,7 +245,7 @@ impl JournalWriter {
     }
 
     /// Records that a core's own log has its records up to `written`.
-    pub fn on_log_written(&mut self, core: u16, written: Lsn) {
+    pub(super) fn on_log_written(&mut self, core: u16, written: Lsn) {
         if std::mem::replace(&mut self.written[usize::from(core)], written) < written {
             self.release_writes();
         }

@@ -33,22 +33,22 @@ pub(super) struct Meter {
 
 impl Meter {
     /// The latency of the idle device. The minimum excludes the time that busy cores add.
-    pub fn idle_latency_ns(&self) -> u64 {
+    pub(crate) fn idle_latency_ns(&self) -> u64 {
         self.fastest_ns.into_iter().filter(|ns| *ns > 0).min().unwrap_or(0)
     }
 
     /// The least time between two writes; 0 unless the volume is rationed.
-    pub fn interval_ns(&self) -> u64 {
+    pub(super) fn interval_ns(&self) -> u64 {
         if self.spaced_writes_left > 0 { self.interval_ns } else { 0 }
     }
 
     /// Whether all writes must be counted, since the volume is or may be rationed.
-    pub fn counts_writes(&self, now_ns: u64) -> bool {
+    pub(crate) fn counts_writes(&self, now_ns: u64) -> bool {
         self.spaced_writes_left > 0
             || self.stall_end_ns.is_some_and(|end_ns| now_ns < end_ns + RATION_CYCLE_NS_MAX)
     }
 
-    pub fn on_write(&mut self, now_ns: u64) {
+    pub(super) fn on_write(&mut self, now_ns: u64) {
         self.cycle_writes += 1;
         if self.spaced_writes_left > 0 {
             self.spaced_writes_left = self.spaced_writes_left - 1;
@@ -56,12 +56,12 @@ impl Meter {
         }
     }
 
-    pub fn on_overdue(&mut self, now_ns: u64) {
+    pub(super) fn on_overdue(&mut self, now_ns: u64) {
         self.overdue_ns = now_ns;
     }
 
     /// Records a write that has just ended.
-    pub fn on_latency(&mut self, now_ns: u64, latency_ns: u64) {
+    pub(crate) fn on_latency(&mut self, now_ns: u64, latency_ns: u64) {
         if now_ns >= self.window_end_ns {
             self.fastest_ns = [0, self.fastest_ns[0]];
             self.window_end_ns = now_ns + LATENCY_WINDOW_NS;

@@ -43,8 +43,7 @@ pub use buffer::BlockBuffer;
 pub use reader::LogReader;
 pub use recovery::{RecoveryError, SegmentSource, Tail, recover};
 pub use segment::LogIdentity;
-pub use uses::SegmentUse;
+pub(crate) use writer::GroupEntryRef;
 pub use writer::{
-    EntryRef, FollowerRetention, GroupEntryRef, LogFailed, LogOperation, LogWriter, Readable,
-    Shortage,
+    EntryRef, FollowerRetention, LogFailed, LogOperation, LogWriter, Readable, Shortage,
 };

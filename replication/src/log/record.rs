@@ -161,7 +161,7 @@ impl RecordHeader {
     }
 
     /// The LSN in the header at the start of `bytes`, without verifying the checksum.
-    pub fn claimed_lsn(bytes: &[u8]) -> Option<Lsn> {
+    pub(crate) fn claimed_lsn(bytes: &[u8]) -> Option<Lsn> {
         let header = bytes.first_chunk::<HEADER_BYTES>()?;
         (header[..4] == MAGIC[..]).then(|| Lsn(u64::from_le_bytes(field(header, 8))))
     }

@@ -8,7 +8,7 @@ use super::summary::{ResumePoint, ResumePoints, Words, put_indexes, put_list, pu
 use crate::ids::{Index, Lsn, ShardId};
 
 /// Length of an extent, which bounds the wasted reading per lookup.
-pub const STRETCH_BYTES: u64 = 1 << 20;
+pub(crate) const STRETCH_BYTES: u64 = 1 << 20;
 
 /// A place at which a record begins, at a block's boundary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ pub struct SparseIndex {
 }
 
 /// Lowers a shard's minimum to `index`, or adds the shard.
-pub fn note_least(min_indexes: &mut Vec<(ShardId, Index)>, shard: ShardId, index: Index) {
+pub(crate) fn note_least(min_indexes: &mut Vec<(ShardId, Index)>, shard: ShardId, index: Index) {
     match min_indexes.iter_mut().find(|(id, _)| *id == shard) {
         Some((_, min_index)) => *min_index = index.min(*min_index),
         None => min_indexes.push((shard, index)),
@@ -73,7 +73,7 @@ impl SparseIndex {
     }
 
     /// Segments before this one are gone.
-    pub fn release_before(&mut self, segment: u64) {
+    pub(crate) fn release_before(&mut self, segment: u64) {
         while self.extents.front().is_some_and(|first| first.start.segment < segment) {
             self.extents.pop_front();
         }
@@ -158,7 +158,7 @@ impl SparseIndex {
     }
 
     /// The first segment at or after this one that has records.
-    pub fn segment_from(&self, segment: u64) -> Option<u64> {
+    pub(crate) fn segment_from(&self, segment: u64) -> Option<u64> {
         let index = self.extents.partition_point(|extent| extent.start.segment < segment);
         self.extents.get(index).map(|extent| extent.start.segment)
     }

@@ -52,7 +52,7 @@ pub(super) struct ResumePoints {
 
 impl ResumePoints {
     /// The last written point before which checkpoints cover everything.
-    pub fn last_covered<'s>(
+    pub(crate) fn last_covered<'s>(
         &self,
         segments: impl IntoIterator<Item = &'s SegmentUse>,
         written: Lsn,
@@ -172,7 +172,7 @@ pub(super) fn put_position(words: &mut Vec<u64>, position: LogPosition) {
 pub(super) struct Words<'a>(std::slice::Iter<'a, [u8; 8]>);
 
 impl Words<'_> {
-    pub fn take<const N: usize>(&mut self) -> Option<[u64; N]> {
+    pub(super) fn take<const N: usize>(&mut self) -> Option<[u64; N]> {
         let mut words = [0; N];
         for word in &mut words {
             *word = u64::from_le_bytes(*self.0.next()?);
@@ -180,7 +180,7 @@ impl Words<'_> {
         Some(words)
     }
 
-    pub fn list<T, C: FromIterator<T>>(
+    pub(super) fn list<T, C: FromIterator<T>>(
         &mut self,
         mut take: impl FnMut(&mut Self) -> Option<T>,
     ) -> Option<C> {
@@ -188,15 +188,15 @@ impl Words<'_> {
         (0..count).map(|_| take(self)).collect()
     }
 
-    pub fn shard(&mut self) -> Option<ShardId> {
+    pub(super) fn shard(&mut self) -> Option<ShardId> {
         self.take().and_then(|[id]| id.try_into().ok()).map(ShardId)
     }
 
-    pub fn indexes(&mut self) -> Option<Vec<(ShardId, Index)>> {
+    pub(super) fn indexes(&mut self) -> Option<Vec<(ShardId, Index)>> {
         self.list(|words| Some((words.shard()?, words.take().map(|[index]| Index(index))?)))
     }
 
-    pub fn position(&mut self) -> Option<LogPosition> {
+    pub(super) fn position(&mut self) -> Option<LogPosition> {
         self.take().map(|[segment, offset, lsn]| LogPosition { segment, offset, lsn: Lsn(lsn) })
     }
 }

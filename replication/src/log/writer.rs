@@ -18,8 +18,9 @@ pub use reading::{FollowerRetention, Readable};
 use shortage::ShortageState;
 
 use super::buffer::BlockBuffer;
+pub use super::entries::EntryRef;
+pub(crate) use super::entries::GroupEntryRef;
 use super::entries::RecordMeta;
-pub use super::entries::{EntryRef, GroupEntryRef};
 use super::envelope::Encryptor;
 use super::journal::RecordRange;
 use super::limits::{

@@ -32,7 +32,7 @@ impl Transaction {
         Some(self.participants[position].index)
     }
 
-    pub fn encoded_bytes(participants: usize) -> usize {
+    pub(crate) fn encoded_bytes(participants: usize) -> usize {
         if participants == 0 { 0 } else { ID_BYTES + participants * PARTICIPANT_BYTES }
     }
 

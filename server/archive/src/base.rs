@@ -16,7 +16,7 @@ use crate::object;
 use crate::store::ObjectStore;
 
 #[derive(Default)]
-pub struct Bases {
+pub(crate) struct Bases {
     upload: Option<Upload>,
     is_requested: bool,
 }
@@ -47,21 +47,21 @@ struct Upload {
 
 impl Bases {
     /// Requests a full base that reuses no earlier parts.
-    pub fn begin_whole(&mut self) {
+    pub(crate) fn begin_whole(&mut self) {
         *self = Bases { is_requested: true, ..Bases::default() };
     }
 
-    pub fn is_uploaded(&self) -> bool {
+    pub(crate) fn is_uploaded(&self) -> bool {
         self.upload.as_ref().is_some_and(|it| it.has_manifest && it.unsent.is_none())
     }
 
     /// Whether every image of the uploaded base has this index.
-    pub fn ends_at(&self, index: u64) -> bool {
+    pub(crate) fn ends_at(&self, index: u64) -> bool {
         self.upload.iter().flat_map(|it| &it.images).all(|image| image.index == index)
     }
 
     /// Takes the base if it is fully stored and no image is newer than `cut`.
-    pub fn take_finished(&mut self, cut: &Cut) -> Option<Base> {
+    pub(crate) fn take_finished(&mut self, cut: &Cut) -> Option<Base> {
         let upload = self.upload.take_if(|upload| {
             let reached =
                 upload.images.iter().zip(&cut.indexes).all(|(image, index)| image.index <= *index);
@@ -72,7 +72,7 @@ impl Bases {
     }
 
     /// `next` is the catalogue of the log object that is not written yet.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,

@@ -168,7 +168,7 @@ impl Head {
 }
 
 impl Request {
-    pub fn base_name(&self) -> String {
+    pub(crate) fn base_name(&self) -> String {
         base_name(self.first_object, self.nonce)
     }
 }

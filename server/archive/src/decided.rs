@@ -16,7 +16,7 @@ use replication::release::resolve::Content;
 use crate::Result;
 
 #[derive(Default)]
-pub struct Entries {
+pub(crate) struct Entries {
     /// Index and effects. An index that is skipped is not in this log.
     pub decided: VecDeque<(u64, Vec<u8>)>,
     undecided: VecDeque<UndecidedEntry>,
@@ -37,14 +37,14 @@ struct UndecidedEntry {
 
 impl Entries {
     /// Notes that the shard's next records may be missing.
-    pub fn on_hole(&mut self) {
+    pub(crate) fn on_hole(&mut self) {
         self.follows_hole = true;
         self.fragments = None;
     }
 
     /// Adds the shard's next log record. Records of the starts up to `incomplete_through` may be
     /// missing.
-    pub fn add_record(
+    pub(crate) fn add_record(
         &mut self,
         header: &RecordHeader,
         payload: &[u8],
@@ -97,12 +97,12 @@ impl Entries {
         Ok(())
     }
 
-    pub fn is_undecided(&self, index: u64) -> bool {
+    pub(crate) fn is_undecided(&self, index: u64) -> bool {
         !self.follows_hole && self.undecided.iter().any(|entry| entry.index == index)
     }
 
     /// A void record cancels earlier entries only once it is decided itself.
-    pub fn decide(&mut self, through: u64) {
+    pub(crate) fn decide(&mut self, through: u64) {
         if self.follows_hole || self.undecided.back().is_none_or(|last| last.index < through) {
             return;
         }
@@ -127,7 +127,7 @@ pub(crate) mod tests {
     use super::RecordKind::{Entry, Vote};
     use super::*;
 
-    pub fn record_header(
+    pub(crate) fn record_header(
         kind: RecordKind,
         incarnation: u64,
         term: u64,

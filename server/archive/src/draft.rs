@@ -29,7 +29,7 @@ use crate::tail::Tail;
 pub const OTHER_HISTORY: &str = "the archive has writes that this server lacks, as after a repair, \
     a forced quorum or a start from a copy. Give --archive a new prefix";
 
-pub struct Draft {
+pub(crate) struct Draft {
     pub head: Head,
     pub body: Vec<u8>,
     /// The catalogue changed, so write the object even without entries.
@@ -51,7 +51,7 @@ pub struct Draft {
 }
 
 impl Draft {
-    pub fn new(stored: Option<&Catalogue>, input: &StepInput) -> Draft {
+    pub(crate) fn new(stored: Option<&Catalogue>, input: &StepInput) -> Draft {
         let catalogue = match stored {
             Some(stored) => {
                 Catalogue { object: stored.object + 1, request: None, ..stored.clone() }
@@ -88,12 +88,12 @@ impl Draft {
         draft
     }
 
-    pub fn is_full(&self, input: &StepInput) -> bool {
+    pub(crate) fn is_full(&self, input: &StepInput) -> bool {
         self.body.len() >= input.policy.object_bytes || self.head.cuts.len() >= OBJECT_CUTS_MAX
     }
 
     /// Entries that other nodes have stored are left out.
-    pub fn skip_stored(&mut self, stored: &Catalogue) {
+    pub(crate) fn skip_stored(&mut self, stored: &Catalogue) {
         // Another node may have stored the skipped entries, or recorded their gap itself.
         let mut positions = self.head.catalogue.shards.iter().zip(&stored.shards);
         self.has_gap &= positions.any(|(own, stored)| own.index > stored.index);
@@ -104,7 +104,7 @@ impl Draft {
 
     /// Reads until the object is full, the logs end, or an entry is awaited from `peers`. Without
     /// them, a missing entry is a gap. `incarnation` numbers the node's current start.
-    pub fn fill(
+    pub(crate) fn fill(
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,

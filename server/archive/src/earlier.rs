@@ -12,7 +12,7 @@ use crate::decided::Entries;
 use crate::node::{CoreView, NodeFiles, StepInput};
 use crate::tail::{Found, Tail};
 
-pub struct EarlierStarts {
+pub(crate) struct EarlierStarts {
     current_incarnation: u64,
     /// The incarnation being read.
     incarnation: u64,
@@ -32,7 +32,7 @@ struct Log {
 }
 
 impl EarlierStarts {
-    pub fn new(
+    pub(crate) fn new(
         files: &mut dyn NodeFiles,
         input: &StepInput,
         current_incarnation: u64,
@@ -59,7 +59,10 @@ impl EarlierStarts {
     }
 
     /// The log to read next, preferably one with an `awaited` shard. `None` once all are read.
-    pub fn next_log(&mut self, awaited: impl Iterator<Item = usize> + Clone) -> Option<usize> {
+    pub(crate) fn next_log(
+        &mut self,
+        awaited: impl Iterator<Item = usize> + Clone,
+    ) -> Option<usize> {
         let next = self.logs.iter().map(|log| log.next_incarnation).min()?;
         self.incarnation = Some(next).filter(|it| *it < self.current_incarnation)?;
         let count = self.logs.len();
@@ -75,7 +78,7 @@ impl EarlierStarts {
     }
 
     /// The last start of a cluster's node that may have logged records which are gone.
-    pub fn incomplete_through(&self, input: &StepInput, tails: &[Tail]) -> u64 {
+    pub(crate) fn incomplete_through(&self, input: &StepInput, tails: &[Tail]) -> u64 {
         let unused = self.logs.iter().filter_map(|log| Some(&log.unused.as_ref()?.1));
         match self.current_incarnation {
             _ if !input.is_grouped => 0,
@@ -85,7 +88,7 @@ impl EarlierStarts {
     }
 
     /// Reads one record of a log into `entries`. Returns its shard, if this node leads that.
-    pub fn read_record(
+    pub(crate) fn read_record(
         &mut self,
         files: &mut dyn NodeFiles,
         input: &StepInput,

@@ -10,7 +10,7 @@ use crate::object::{Kind, Record};
 use crate::split::FIRST_INDEX;
 use crate::values::ResolvingReader;
 
-pub struct ImageReader {
+pub(crate) struct ImageReader {
     pub shard: u16,
     reader: ResolvingReader<OpenCheckpoint>,
 }
@@ -18,7 +18,7 @@ pub struct ImageReader {
 impl ImageReader {
     /// Writes the first record to `body`. `None` if no checkpoint reaches `min_index`. Raises
     /// `min_index` past the opened checkpoint, so that a corrupt file is not retried.
-    pub fn open(
+    pub(crate) fn open(
         files: &mut dyn NodeFiles,
         (shard, min_index): (u16, &mut u64),
         body: &mut Vec<u8>,
@@ -48,7 +48,7 @@ impl ImageReader {
 
     /// Fills the body of a part. `None` at the checkpoint's end. The image's size counts values,
     /// where the file may have only references to them.
-    pub fn read(
+    pub(crate) fn read(
         mut self,
         image: &mut Image,
         body: &mut Vec<u8>,

@@ -16,7 +16,7 @@ use crate::node::StepInput;
 use crate::object::{self, Kind, Record};
 use crate::store::ObjectStore;
 
-pub struct Increments {
+pub(crate) struct Increments {
     /// The new base.
     pub request: Request,
     /// The name of the base that it extends. Empty for a full base.
@@ -47,7 +47,7 @@ impl Catalogue {
 impl Increments {
     /// For a base that reuses nothing. `next` is the catalogue of the next log object, to which it
     /// adds no entry yet.
-    pub fn none(next: &Catalogue, nonce: u64) -> Increments {
+    pub(crate) fn none(next: &Catalogue, nonce: u64) -> Increments {
         let indexes = next.shards.iter().map(|position| position.index).collect();
         Increments {
             request: Request { first_object: next.object, nonce, indexes },
@@ -59,7 +59,7 @@ impl Increments {
     }
 
     /// For a base that extends the newest one, if that is possible.
-    pub fn new(store: &dyn ObjectStore, next: &Catalogue, nonce: u64) -> Result<Increments> {
+    pub(crate) fn new(store: &dyn ObjectStore, next: &Catalogue, nonce: u64) -> Result<Increments> {
         let mut increments = Increments::none(next, nonce);
         let Some(base) = next.extensible_base().and(next.bases.last()) else {
             return Ok(increments);
@@ -76,7 +76,7 @@ impl Increments {
     }
 
     /// Reads log objects and stores parts, about one object's worth. Returns whether all is stored.
-    pub fn step(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<bool> {
+    pub(crate) fn step(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<bool> {
         let (object_bytes, folder) = (input.policy.object_bytes, self.request.base_name());
         let mut moved_bytes = 0;
         for _ in 0..REQUESTS_PER_STEP_MAX {
@@ -101,7 +101,7 @@ impl Increments {
     }
 
     /// Once all is stored: a shard's image, and the size of its new parts.
-    pub fn image(&self, shard: usize) -> Option<(Image, u64)> {
+    pub(crate) fn image(&self, shard: usize) -> Option<(Image, u64)> {
         let Increment { image, stored_bytes, .. } = self.by_shard.get(shard)?.as_ref()?;
         let index = image.index.max(self.request.indexes[shard]);
         Some((Image { index, ..image.clone() }, *stored_bytes))

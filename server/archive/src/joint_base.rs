@@ -18,7 +18,7 @@ use crate::object::{self, fetch_head};
 use crate::store::ObjectStore;
 
 /// This node's part in one base.
-pub struct JointBase {
+pub(crate) struct JointBase {
     pub request: Request,
     /// By shard: the index that its checkpoint must reach.
     min_indexes: Vec<u64>,
@@ -36,28 +36,32 @@ struct Upload {
 }
 
 /// The incremental images of a base that is not requested yet.
-pub struct Preparation {
+pub(crate) struct Preparation {
     increments: Increments,
     next_shard: usize,
 }
 
 impl Preparation {
-    pub fn new(store: &dyn ObjectStore, stored: &Catalogue, nonce: u64) -> Result<Preparation> {
+    pub(crate) fn new(
+        store: &dyn ObjectStore,
+        stored: &Catalogue,
+        nonce: u64,
+    ) -> Result<Preparation> {
         let next = Catalogue { object: stored.object + 1, ..stored.clone() };
         Ok(Preparation { increments: Increments::new(store, &next, nonce)?, next_shard: 0 })
     }
 
     /// False after a gap, a split or another base.
-    pub fn extends(&self, catalogue: &Catalogue) -> bool {
+    pub(crate) fn extends(&self, catalogue: &Catalogue) -> bool {
         catalogue.extensible_base() == Some(&self.increments.previous)
     }
 
     /// The request to make, once all images are stored.
-    pub fn finished(&self) -> Option<&Request> {
+    pub(crate) fn finished(&self) -> Option<&Request> {
         Some(&self.increments.request).filter(|it| self.next_shard == it.indexes.len())
     }
 
-    pub fn step(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<()> {
+    pub(crate) fn step(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<()> {
         if self.finished().is_none() && self.increments.step(store, input)? {
             if let Some(image) = self.increments.image(self.next_shard) {
                 let name = format!("{}{}", image_prefix(&self.increments.request), self.next_shard);
@@ -70,19 +74,19 @@ impl Preparation {
 }
 
 impl JointBase {
-    pub fn new(request: &Request) -> JointBase {
+    pub(crate) fn new(request: &Request) -> JointBase {
         let (request, min_indexes) = (request.clone(), request.indexes.clone());
         JointBase { request, min_indexes, upload: None, unsent: VecDeque::new(), finished: None }
     }
 
     /// The base, if it is fully stored and no image is newer than `cut`.
-    pub fn finished_before(&self, cut: &Cut) -> Option<Base> {
+    pub(crate) fn finished_before(&self, cut: &Cut) -> Option<Base> {
         let (base, indexes) = self.finished.as_ref()?;
         indexes.iter().zip(&cut.indexes).all(|(image, cut)| image <= cut).then(|| base.clone())
     }
 
     /// Uploads at most one part.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,

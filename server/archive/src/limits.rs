@@ -14,22 +14,22 @@ pub fn tiered_object_bytes(maxmemory_bytes: u64) -> usize {
 }
 
 /// Bytes per compressed frame. LZ4 looks back only 64 KiB.
-pub const FRAME_BYTES_MAX: usize = 1 << 20;
+pub(crate) const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// Initial read size for a header: 35 bases and 256 shards fit.
 pub const HEAD_BYTES: u64 = 32 << 10;
 
 /// Cuts of one object, after an outage of the store.
-pub const OBJECT_CUTS_MAX: usize = 600;
+pub(crate) const OBJECT_CUTS_MAX: usize = 600;
 
 /// Cuts that wait in memory where leaders are spread: an hour, 15 MB with 256 shards.
-pub const WAITING_CUTS_MAX: usize = 3600;
+pub(crate) const WAITING_CUTS_MAX: usize = 3600;
 
 /// Log read size, small enough not to delay log writes.
-pub const LOG_PIECE_BYTES: usize = 128 << 10;
+pub(crate) const LOG_PIECE_BYTES: usize = 128 << 10;
 
 /// Memory in which an incremental base sorts entries by shard, unless two objects are smaller.
-pub const INCREMENTS_BYTES_MAX: usize = 64 << 20;
+pub(crate) const INCREMENTS_BYTES_MAX: usize = 64 << 20;
 
 /// An incremental base reads at most this much log for each byte that it may reuse. Beside a longer
 /// log, a full base adds less than a quarter to the archive.
@@ -60,7 +60,7 @@ pub(crate) const SWEEP_REQUESTS_MIN: usize = 8;
 pub(crate) const NEARBY_OBJECTS: u64 = 256;
 
 /// Parts that a shard may have beside those of its checkpoint.
-pub const INCREMENTS_MAX: usize = 30;
+pub(crate) const INCREMENTS_MAX: usize = 30;
 
 /// A shard may have a further part for each this many bytes of its checkpoint.
 pub(crate) const IMAGE_BYTES_PER_PART: u64 = OBJECT_BYTES as u64 / 8;
@@ -74,13 +74,13 @@ pub(crate) const BACKFILL_WAIT_MS_MIN: u64 = 45_000;
 pub(crate) const BACKFILL_ENTRIES_MAX: u64 = 1 << 30;
 
 /// Cap on the age added between two cuts, so that a clock jump expires nothing.
-pub const AGE_STEP_MS_MAX: i64 = 300_000;
+pub(crate) const AGE_STEP_MS_MAX: i64 = 300_000;
 
 /// A running server's cuts are at most this far apart: an idle minute, and time for a failover.
 pub const CUT_DISTANCE_MS_MAX: i64 = 90_000;
 
 /// Marks in the catalogue, which every object repeats. The oldest goes first.
-pub const MARKS_MAX: usize = 256;
+pub(crate) const MARKS_MAX: usize = 256;
 
 /// A mark is followed by this many cuts, which span at least one interval. They show a reader
 /// whether the clients had stopped writing.
@@ -90,22 +90,22 @@ pub const CUTS_AFTER_MARK: u64 = 2;
 pub const CUTS_MISSED_MAX: u64 = 10;
 
 /// Bound on header counters and times, so that adding or subtracting two cannot overflow.
-pub const NUMBER_MAX: u64 = 1 << 61;
+pub(crate) const NUMBER_MAX: u64 = 1 << 61;
 
 /// Deletions in one step, however many objects were written before it: about two seconds at S3.
-pub const DELETIONS_PER_STEP_MAX: usize = 64;
+pub(crate) const DELETIONS_PER_STEP_MAX: usize = 64;
 
 /// How long a crashed restore keeps its base pinned.
 pub const HOLD_MS: i64 = 3_600_000;
 
 /// Flushes in the catalogue, which every object repeats. The oldest goes first.
-pub const FLUSHES_MAX: usize = 64;
+pub(crate) const FLUSHES_MAX: usize = 64;
 
 /// Flushed shards that await their cut: four flushes of 256 shards.
-pub const PENDING_FLUSHES_MAX: usize = 1024;
+pub(crate) const PENDING_FLUSHES_MAX: usize = 1024;
 
 /// Spread leaders are flushed one by one. Within this time that counts as one flush.
-pub const FLUSH_SPAN_MS_MAX: i64 = 60_000;
+pub(crate) const FLUSH_SPAN_MS_MAX: i64 = 60_000;
 
 /// After this many failed steps in a row, a node counts as unable to use the archive: ten seconds.
 pub const FAILED_STEPS_MAX: u64 = 3;
@@ -134,22 +134,22 @@ pub const OBJECTION_CUTS: u64 = 10;
 pub const READ_AHEAD_BYTES_MAX: usize = 256 << 20;
 
 /// A listing costs as much as twelve reads at S3, so a waiting reader makes few.
-pub const IDLE_READS_PER_LISTING: u64 = 16;
+pub(crate) const IDLE_READS_PER_LISTING: u64 = 16;
 
 /// Effects that a standby applies in one turn: about a millisecond. A larger entry is not split.
 pub const BATCH_BYTES: usize = 32 << 10;
 
 /// Cuts of one standby step, so that its position advances while it reads many small objects.
-pub const STEP_CUTS_MAX: u64 = 60;
+pub(crate) const STEP_CUTS_MAX: u64 = 60;
 
 /// A waiting standby makes this many steps per cut interval, each one read of the store.
 pub const STEPS_PER_CUT: u64 = 5;
 
 /// Standby steps between two checks for a seal, which a forced promotion leaves in the source.
-pub const STEPS_PER_SEAL_CHECK: u64 = 8;
+pub(crate) const STEPS_PER_SEAL_CHECK: u64 = 8;
 
 /// Steps in which a demoted primary archives at once, whatever `archive-every` is.
 pub const HURRIED_STEPS_MAX: u64 = 30;
 
 /// Log objects searched for the role of a new source: an hour of an idle database.
-pub const ROLE_OBJECTS_MAX: usize = 64;
+pub(crate) const ROLE_OBJECTS_MAX: usize = 64;

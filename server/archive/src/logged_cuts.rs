@@ -22,7 +22,7 @@ pub(crate) struct LoggedCuts {
 
 impl LoggedCuts {
     /// Call before reading. An archive without a usable base needs no earlier cuts.
-    pub fn skip_stored(&mut self, stored: Option<&Catalogue>) {
+    pub(crate) fn skip_stored(&mut self, stored: Option<&Catalogue>) {
         let last = stored.filter(|it| it.is_whole()).and_then(Catalogue::current_cut);
         self.stored_index = last.and_then(|it| it.indexes.first().copied()).unwrap_or(u64::MAX);
         let stored_index = self.stored_index;
@@ -30,7 +30,7 @@ impl LoggedCuts {
     }
 
     /// Takes the cuts of an entry of shard 0. Returns whether the entry has other effects.
-    pub fn collect(&mut self, index: u64, effects: &[u8], shard_count: usize) -> bool {
+    pub(crate) fn collect(&mut self, index: u64, effects: &[u8], shard_count: usize) -> bool {
         CutEffect::find_spread(effects, |effect, since_ms| {
             if index > self.stored_index && effect.indexes.len() == shard_count {
                 self.has_overflowed |= self.cuts.len() == WAITING_CUTS_MAX;
@@ -41,7 +41,7 @@ impl LoggedCuts {
 
     /// These cuts and those of `in_memory` in their order, each once. With each cut come the
     /// numbers of cuts that have been taken from `in_memory` and from here.
-    pub fn merged<'a>(
+    pub(crate) fn merged<'a>(
         &'a self,
         in_memory: &'a VecDeque<MadeCut>,
     ) -> impl Iterator<Item = (&'a MadeCut, [usize; 2])> {

@@ -94,7 +94,7 @@ pub(crate) fn head<H: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<H> {
     Reader::begin(name, bytes).map(|(head, _)| head)
 }
 
-pub fn fetch_head<H: DeserializeOwned>(store: &dyn ObjectStore, name: &str) -> Result<H> {
+pub(crate) fn fetch_head<H: DeserializeOwned>(store: &dyn ObjectStore, name: &str) -> Result<H> {
     head(name, &store.get(name, Some(HEAD_BYTES))?.unwrap_or_default())
         .or_else(|_| head(name, &store.require(name)?))
 }

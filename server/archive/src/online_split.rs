@@ -127,7 +127,7 @@ impl StepInput {
 pub(crate) struct SplitPositions(Vec<TailPosition>);
 
 impl SplitPositions {
-    pub fn new_draft(&self, stored: Option<&Catalogue>, input: &StepInput) -> Draft {
+    pub(crate) fn new_draft(&self, stored: Option<&Catalogue>, input: &StepInput) -> Draft {
         let mut draft = Draft::new(stored, input);
         if input.ending_split().is_none() {
             draft.tails.iter_mut().zip(&self.0).for_each(|(tail, position)| tail.seek(*position));

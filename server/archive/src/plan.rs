@@ -61,7 +61,7 @@ impl Plan {
 }
 
 impl Range {
-    pub fn has_time(&self, time_ms: i64) -> bool {
+    pub(crate) fn has_time(&self, time_ms: i64) -> bool {
         (self.first.time_ms..=self.last.time_ms).contains(&time_ms)
     }
 

@@ -12,7 +12,7 @@ use crate::node::{CoreView, NodeFiles};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-pub struct Tail {
+pub(crate) struct Tail {
     decryptor: Decryptor,
     /// The last record, its checksum, and the segment and offset of its end.
     last: Option<(RecordHeader, u32)>,
@@ -28,7 +28,7 @@ pub struct Tail {
 #[derive(Clone, Copy)]
 pub(crate) struct TailPosition(Option<(RecordHeader, u32)>, (u64, u64));
 
-pub struct Found<'a> {
+pub(crate) struct Found<'a> {
     pub header: RecordHeader,
     pub payload: &'a [u8],
     /// Preceding records are missing or corrupt.
@@ -37,14 +37,14 @@ pub struct Found<'a> {
 
 impl Found<'_> {
     /// The shard of an entry, a vote or a base.
-    pub fn shard(&self) -> Option<usize> {
+    pub(crate) fn shard(&self) -> Option<usize> {
         let RecordHeader { kind, shard, .. } = self.header;
         (kind.has_index() || kind == RecordKind::Vote).then_some(shard.0.into())
     }
 }
 
 impl Tail {
-    pub fn new(view: &CoreView, keyring: &Keyring) -> Tail {
+    pub(crate) fn new(view: &CoreView, keyring: &Keyring) -> Tail {
         let (last, end, segments, window, window_start) = Default::default();
         Tail {
             decryptor: Decryptor::new(view.log, keyring),
@@ -58,7 +58,7 @@ impl Tail {
     }
 
     /// Picks up log growth since the last step.
-    pub fn refresh(&mut self, files: &mut dyn NodeFiles, view: &CoreView) -> Result<()> {
+    pub(crate) fn refresh(&mut self, files: &mut dyn NodeFiles, view: &CoreView) -> Result<()> {
         self.window.clear();
         self.segments = files.segments(view.log.core)?;
         self.segments.retain(|(number, _)| (self.end.0..=view.segment).contains(number));
@@ -73,12 +73,12 @@ impl Tail {
         TailPosition(self.last, self.end) = position;
     }
 
-    pub fn lsn(&self) -> Lsn {
+    pub(crate) fn lsn(&self) -> Lsn {
         self.last.map_or(Lsn(0), |(header, _)| header.lsn)
     }
 
     /// `None` at the view's end, or at a write that has not landed.
-    pub fn next(
+    pub(crate) fn next(
         &mut self,
         files: &mut dyn NodeFiles,
         view: &CoreView,
@@ -88,7 +88,7 @@ impl Tail {
 
     /// Like `next`, but leaves a record of a later incarnation unread. The inner error is that
     /// incarnation, or `u64::MAX` without a record.
-    pub fn next_through(
+    pub(crate) fn next_through(
         &mut self,
         files: &mut dyn NodeFiles,
         view: &CoreView,

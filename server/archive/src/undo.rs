@@ -69,11 +69,6 @@ impl Undo {
         Undo { keeps_event_streams: true, ..self }
     }
 
-    /// Applies the body of the next log object.
-    pub fn apply_object(&mut self, body: &[u8]) -> Result<()> {
-        self.apply_object_within(body, &Settings::default())
-    }
-
     /// As [`Undo::apply_object`], with the memory limit and the value files of `settings`.
     pub fn apply_object_within(&mut self, mut body: &[u8], settings: &Settings) -> Result<()> {
         while !body.is_empty() {

@@ -6,24 +6,24 @@
 use engine::settings::EntryLimits;
 
 /// Arguments per command, as in Redis (a signed 32-bit count); more are a protocol error.
-pub const WORDS_MAX: i64 = i32::MAX as i64;
+pub(crate) const WORDS_MAX: i64 = i32::MAX as i64;
 
 /// Passwords and selectors of a user, and key patterns, channel patterns and command rules of a
 /// selector. Each new one is compared with the others: half a million comparisons for a full list.
-pub const ACL_LIST_MAX: usize = 1024;
+pub(crate) const ACL_LIST_MAX: usize = 1024;
 /// The rules of one user: a full list with patterns of 128 bytes.
-pub const ACL_USER_BYTES_MAX: usize = 128 * ACL_LIST_MAX;
+pub(crate) const ACL_USER_BYTES_MAX: usize = 128 * ACL_LIST_MAX;
 /// Tombstones of deleted users, which keep another node's file from recreating them.
 pub const ACL_DELETIONS_KEPT: usize = 1024;
 /// Bytes that ACL LOG keeps of a key, a name or a client's line.
 pub const ACL_LOGGED_BYTES_MAX: usize = 4096;
 
 /// Failed logins per address before delays begin; allows for typos.
-pub const LOGIN_FAILURES_FREE: u32 = 10;
+pub(crate) const LOGIN_FAILURES_FREE: u32 = 10;
 /// Failed logins are forgotten after this long without another.
-pub const LOGIN_FAILURES_KEPT_NS: u64 = 60_000_000_000;
+pub(crate) const LOGIN_FAILURES_KEPT_NS: u64 = 60_000_000_000;
 /// Addresses whose failures a core remembers, some 130 bytes each.
-pub const LOGIN_ADDRESSES_MAX: usize = 8192;
+pub(crate) const LOGIN_ADDRESSES_MAX: usize = 8192;
 
 /// Maximum token size: the argument limit for unauthenticated clients.
 pub const TOKEN_BYTES_MAX: usize = UNAUTHENTICATED_BULK_BYTES_MAX as usize;
@@ -33,33 +33,33 @@ pub const TOKEN_CHECKS_PER_TURN_MAX: usize = 4;
 /// Granularity of login expiry, so a core scans its connections at most ten times a second.
 pub const LOGIN_EXPIRY_STEP_NS: u64 = 100_000_000;
 /// JWT issuers (one thread each), and keys per issuer (providers publish fewer than ten).
-pub const ISSUERS_MAX: usize = 64;
-pub const ISSUER_KEYS_MAX: usize = 256;
+pub(crate) const ISSUERS_MAX: usize = 64;
+pub(crate) const ISSUER_KEYS_MAX: usize = 256;
 /// Size of the issuers file, a key set, a discovery document or a bearer token: 4 KiB per key.
 pub const ISSUER_DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 /// Minimum interval between key fetches triggered by unknown key ids.
-pub const KEYS_REFETCH_NS: u64 = 10_000_000_000;
+pub(crate) const KEYS_REFETCH_NS: u64 = 10_000_000_000;
 /// How long a login waits for that fetch (below usual client timeouts), and its poll interval.
 pub const KEYS_WAIT_NS: u64 = 3_000_000_000;
 pub const KEYS_POLL_NS: u64 = 20_000_000;
 
 /// Audit log queue size: about 25,000 lines. The writer may hold as many again.
-pub const AUDIT_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub(crate) const AUDIT_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Size of one audit log field, before escaping.
-pub const AUDIT_FIELD_BYTES_MAX: usize = 2048;
+pub(crate) const AUDIT_FIELD_BYTES_MAX: usize = 2048;
 
 /// Argument count and size before authentication; more is a protocol error.
-pub const UNAUTHENTICATED_WORDS_MAX: i64 = 10;
+pub(crate) const UNAUTHENTICATED_WORDS_MAX: i64 = 10;
 pub const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16_384;
 
 /// Unread replies above which an unauthenticated client is disconnected: 16 + 1 KiB, as in Redis.
 pub const UNAUTHENTICATED_UNREAD_BYTES_MAX: u64 = 17 * 1024;
 
 /// Default of `client-query-buffer-limit`. A client with more pending input is disconnected.
-pub const QUERY_BUFFER_BYTES_MAX: usize = 1024 * 1024 * 1024;
+pub(crate) const QUERY_BUFFER_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Hard cap on `client-query-buffer-limit`: argument offsets are 32 bits.
-pub const QUERY_BUFFER_BYTES_POSSIBLE: usize = u32::MAX as usize;
+pub(crate) const QUERY_BUFFER_BYTES_POSSIBLE: usize = u32::MAX as usize;
 
 /// Buffer space reserved for an argument, as a multiple of the bytes received. A false length thus
 /// costs little memory, and growing copies only a 64th of the argument.
@@ -72,10 +72,10 @@ pub const QUERY_SLACK_BYTES: usize = 256;
 pub const LONG_ENTRY_FACTOR: usize = 64;
 
 /// Minimum per-core share of `maxmemory-clients`, so an operator can always connect and raise it.
-pub const CLIENT_MEMORY_BYTES_MIN: usize = 128 * 1024;
+pub(crate) const CLIENT_MEMORY_BYTES_MIN: usize = 128 * 1024;
 
 /// Default of `maxclients`, for the whole node. Excess clients get an error and are closed.
-pub const CLIENTS_MAX: usize = 10_000;
+pub(crate) const CLIENTS_MAX: usize = 10_000;
 
 /// Capacity a connection's buffers keep while idle: a usual pipeline's worth. More is freed.
 pub const IDLE_BUFFER_BYTES_MAX: usize = 16 * 1024;
@@ -148,7 +148,7 @@ pub const CHECKPOINT_RETRY_NS: u64 = 10_000_000_000;
 /// Default of `checkpoint-bytes-per-second`, per core. Well below an NVMe drive's spare bandwidth,
 /// with little effect on other work (`benches/peers/saving.py`). Keys saved early because clients
 /// modify them count too: they may exceed the rate briefly, and the scan slows to match.
-pub const CHECKPOINT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
+pub(crate) const CHECKPOINT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 
 /// How long a checkpoint waits for those of other cores. Its log's growth may end the wait sooner.
 pub const CHECKPOINT_WAIT_NS_MAX: u64 = 30_000_000_000;
@@ -334,8 +334,8 @@ pub const LINK_LONG_BYTES_MIN: usize = 1 << 20;
 
 /// Rate limit on log lines caused by remote connections, per kind and core. The next line reports
 /// how many were suppressed.
-pub const OUTSIDER_LINES_MAX: usize = 10;
-pub const OUTSIDER_LINES_PERIOD_NS: u64 = 60_000_000_000;
+pub(crate) const OUTSIDER_LINES_MAX: usize = 10;
+pub(crate) const OUTSIDER_LINES_PERIOD_NS: u64 = 60_000_000_000;
 
 /// Argument ranges that the parser keeps allocated between commands.
 pub const IDLE_RANGES_MAX: usize = IDLE_BUFFER_BYTES_MAX / size_of::<engine::args::ArgRange>();
@@ -347,8 +347,8 @@ pub const HASHED_AHEAD_BYTES_MAX: usize = 4096;
 /// takes 0.3 to 0.7 s. The minimum gives 4 ms ticks: a turn may take 5 ms, and a heartbeat and a
 /// disk write must fit in a few ticks. Above the maximum, failover would take half a minute.
 pub const ELECTION_TIMEOUT_MS: u64 = 300;
-pub const ELECTION_TIMEOUT_MS_MIN: u64 = 60;
-pub const ELECTION_TIMEOUT_MS_MAX: u64 = 10_000;
+pub(crate) const ELECTION_TIMEOUT_MS_MIN: u64 = 60;
+pub(crate) const ELECTION_TIMEOUT_MS_MAX: u64 = 10_000;
 
 /// Raft ticks (20 ms by default) per election timeout and per heartbeat. A lease lasts 14 ticks
 /// less a tenth, a short lease 10. Each heartbeat requests a lease, with a retry after two ticks
@@ -433,7 +433,7 @@ pub const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
 /// but unapplied before it stalls its leader. The minimum holds sixteen messages. Tested in
 /// `tests/sim/src/cluster_sim/bounds.rs`; other simulations use far less.
 pub const CATCH_UP_MEMORY_BYTES: usize = replication::group::restart::KEPT_BYTES;
-pub const CATCH_UP_MEMORY_BYTES_MIN: u64 = 1 << 20;
+pub(crate) const CATCH_UP_MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 /// The default for all shards together: a sixth of the 20 % that the manual plans beyond
 /// `maxmemory` with tiering, and a ninth of its 150 MB.
@@ -449,7 +449,7 @@ pub const CATCH_UP_LOG_BYTES: u64 = 1 << 30;
 /// Half of 1 Gbit/s; the effect on clients is not measured yet (use `benches/peers/catchup.py`).
 /// The minimum lets a checkpoint chunk be sent within its retry timeout.
 pub const CATCH_UP_BYTES_PER_SECOND: u64 = 64 << 20;
-pub const CATCH_UP_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+pub(crate) const CATCH_UP_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 
 /// Log bytes per catch-up read: the size of a checkpoint chunk, so that decoding keeps turns short.
 pub const CATCH_UP_PIECE_BYTES: usize = 256 << 10;
@@ -505,10 +505,10 @@ pub const SCRIPT_YIELD_NS: u64 = 2_000_000;
 pub const SCRIPT_GRACE_NS: u64 = 50_000_000;
 
 /// The default of `script-stall-limit`: below the default election timeout.
-pub const SCRIPT_STALL_MS: u64 = 200;
+pub(crate) const SCRIPT_STALL_MS: u64 = 200;
 
 /// Default of `large-command-elements`. Reading this many takes 1 to 3 ms; a thread costs 0.1 ms.
-pub const LARGE_COMMAND_ELEMENTS: usize = 10_000;
+pub(crate) const LARGE_COMMAND_ELEMENTS: usize = 10_000;
 
 /// Maximum shard count: their numbers are 16 bits wide, and a slot belongs to one shard.
 pub const SHARDS_MAX: i64 = 4096;
@@ -558,7 +558,7 @@ pub const SCRIPT_LOG_LINES_PER_S_MAX: u32 = 1_000;
 
 /// A command is large above this multiple of `large-command-elements` in arguments, which cost a
 /// quarter of an element each. Up to `LARGE_WORDS_MIN` arguments the check is skipped.
-pub const LARGE_WORDS_FACTOR: usize = 4;
+pub(crate) const LARGE_WORDS_FACTOR: usize = 4;
 pub const LARGE_WORDS_MIN: usize = 64;
 
 /// Divides `large-command-elements` to give the watches or subscriptions added or removed per turn:

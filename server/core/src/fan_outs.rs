@@ -103,7 +103,7 @@ impl FanOuts {
         assert!(previous.is_none(), "a command starts at most one fan-out");
     }
 
-    pub fn take_new(&mut self) -> Option<(CoreRequest, ReplyKind)> {
+    pub(crate) fn take_new(&mut self) -> Option<(CoreRequest, ReplyKind)> {
         self.staged.take()
     }
 }

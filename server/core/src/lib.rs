@@ -22,7 +22,7 @@ pub mod completion;
 pub mod connection;
 pub mod context;
 pub mod core;
-pub mod dispatch;
+pub(crate) mod dispatch;
 pub mod eviction;
 pub mod failover;
 mod fan_outs;

@@ -21,10 +21,10 @@ use faults::Fault;
 use crate::context::Context;
 use crate::mesh::standby::Report;
 use crate::metrics::archive::ArchiveStats;
-pub use crate::metrics::standby::StandbyStats;
+pub(crate) use crate::metrics::standby::StandbyStats;
 
 #[derive(Default)]
-pub struct Standby {
+pub(crate) struct Standby {
     pub due_ns: u64,
     /// A promoted standby has fenced this database's archive, so writes are refused.
     pub is_sealed: bool,
@@ -60,11 +60,11 @@ impl Standby {
         Standby { is_sealed, ..Standby::default() }
     }
 
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.is_step_running || self.cycle.is_some()
     }
 
-    pub fn on_role_changed(&mut self) {
+    pub(crate) fn on_role_changed(&mut self) {
         self.due_ns = 0;
         self.next_cycle_ns = 0;
         self.next_step_ns = 0;
@@ -73,7 +73,7 @@ impl Standby {
     }
 
     /// Drops the cycle and the batches of the old shards.
-    pub fn on_split(&mut self) {
+    pub(crate) fn on_split(&mut self) {
         (self.queues, self.report, self.cycle, self.last_step, self.batches) = Default::default();
         self.due_ns = 0;
         self.next_cycle_ns = 0;
@@ -81,14 +81,14 @@ impl Standby {
     }
 
     /// Frees the reader's cache after a promotion.
-    pub fn stop_following(&mut self) {
+    pub(crate) fn stop_following(&mut self) {
         self.last_step = None;
         self.batches = Vec::new();
         self.stats.status.error = None;
     }
 
     /// Returns the batches by core.
-    pub fn begin_cycle(&mut self, context: &Context) -> Vec<Vec<Batch>> {
+    pub(crate) fn begin_cycle(&mut self, context: &Context) -> Vec<Vec<Batch>> {
         self.cycle = Some((context.system.role.clone(), context.config.cores, Report::default()));
         let mut by_core: Vec<_> = (0..context.config.cores).map(|_| Vec::new()).collect();
         for batch in std::mem::take(&mut self.batches) {
@@ -97,7 +97,7 @@ impl Standby {
         by_core
     }
 
-    pub fn on_report(&mut self, context: &mut Context, report: Report) {
+    pub(crate) fn on_report(&mut self, context: &mut Context, report: Report) {
         let Some((role, _, mut merged)) = self.cycle.take_if(|(_, pending_cores, merged)| {
             merged.note_version(report.cluster_version);
             merged.leader_shards.extend(report.leader_shards);
@@ -144,7 +144,7 @@ impl Standby {
 
     /// Whether a demoted primary is still searching the new primary's archive for the point from
     /// which to follow it.
-    pub fn is_handing_over(&self) -> bool {
+    pub(crate) fn is_handing_over(&self) -> bool {
         self.stats.status.shards.iter().any(|(_, progress)| progress.stage == Stage::Seek)
     }
 
@@ -186,7 +186,7 @@ impl Standby {
         self.is_step_running = true;
     }
 
-    pub fn on_step_done(&mut self, context: &Context, mut step: Box<StandbyStep>) {
+    pub(crate) fn on_step_done(&mut self, context: &Context, mut step: Box<StandbyStep>) {
         if step.input.shard_count != context.shard_count() {
             return (self.is_step_running, self.due_ns) = (false, 0);
         }
@@ -234,7 +234,7 @@ impl Standby {
         self.stats.status.error = error;
     }
 
-    pub fn stats(&self, context: &Context, archive: &ArchiveStats) -> StandbyStats {
+    pub(crate) fn stats(&self, context: &Context, archive: &ArchiveStats) -> StandbyStats {
         let (config, role) = (&context.config, context.system.role.clone());
         let (mut stats, s3) = (self.stats.clone(), config.archive.s3.clone());
         if stats.status.role != role {
@@ -262,6 +262,6 @@ fn local_history_id(context: &Context) -> u64 {
     history(&format!("{:032x}", context.node.cluster), context.shard_count())
 }
 
-pub fn step_interval_ns(context: &Context) -> u64 {
+pub(crate) fn step_interval_ns(context: &Context) -> u64 {
     context.config.archive.cut_ms * 1_000_000 / STEPS_PER_CUT
 }

@@ -30,7 +30,7 @@ impl Variadic {
 }
 
 /// `None` if the source needs no change.
-pub fn rewrite(source: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn rewrite(source: &[u8]) -> Option<Vec<u8>> {
     let mut lexer = Lexer { source, at: 0, edits: Vec::new() };
     let mut open = Vec::<Variadic>::new();
     let mut depth = 0_usize;

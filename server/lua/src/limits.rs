@@ -14,34 +14,34 @@ pub const SOURCE_BYTES_MAX: usize = 1 << 20;
 pub const DEPTH_MAX: usize = 1000;
 
 /// Values that a function of the libraries returns, as in Redis.
-pub const RESULTS_MAX: usize = 8000;
+pub(crate) const RESULTS_MAX: usize = 8000;
 
 /// Calls and loop iterations between polls of the host: about a microsecond of plain Lua.
-pub const TICKS_PER_QUESTION: i32 = 128;
+pub(crate) const TICKS_PER_QUESTION: i32 = 128;
 
 /// Ticks charged per command.
-pub const TICKS_PER_COMMAND: i32 = 8;
+pub(crate) const TICKS_PER_COMMAND: i32 = 8;
 
 /// Bytes copied or allocated per tick charged.
-pub const BYTES_PER_TICK: usize = 32 << 10;
+pub(crate) const BYTES_PER_TICK: usize = 32 << 10;
 
 /// Garbage that may stay until further scripts make the collector work.
-pub const IDLE_GARBAGE_BYTES_MAX: usize = 8 << 20;
+pub(crate) const IDLE_GARBAGE_BYTES_MAX: usize = 8 << 20;
 
 /// Capacity that the buffers for commands and replies keep between scripts.
-pub const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;
+pub(crate) const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// Elements of a reply that are converted between polls of the host: about 0.3 ms.
-pub const ELEMENTS_PER_POLL: usize = 2048;
+pub(crate) const ELEMENTS_PER_POLL: usize = 2048;
 
 /// The native stack of a long script, as large as a core's. Only the used pages take memory.
-pub const FIBER_STACK_BYTES: usize = 8 << 20;
+pub(crate) const FIBER_STACK_BYTES: usize = 8 << 20;
 
 /// Elements that `table.sort` orders without polling the host: about a millisecond.
-pub const SORTED_AT_ONCE_MAX: usize = 4096;
+pub(crate) const SORTED_AT_ONCE_MAX: usize = 4096;
 
 /// Strings up to this length are left to Luau's quadratic search, and sorted without polling.
-pub const SHORT_STRING_BYTES_MAX: usize = 1024;
+pub(crate) const SHORT_STRING_BYTES_MAX: usize = 1024;
 
 /// Luau doubles a stack that is full, and raises an error by itself beyond 1 GiB. In a heap below
 /// this size no stack is near that limit.

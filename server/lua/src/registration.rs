@@ -9,7 +9,7 @@ use crate::state::{Frame, Function};
 pub type Registered = Vec<(Declaration, Function)>;
 
 /// Reads the two results of `opener.lua`: the declarations and the library's environment.
-pub fn read(frame: &mut Frame<'_>) -> Result<Registered, Vec<u8>> {
+pub(crate) fn read(frame: &mut Frame<'_>) -> Result<Registered, Vec<u8>> {
     let stack = &mut frame.stack;
     let mut declarations = Vec::new();
     let mut bytes_left = SYSTEM_RECORD_BYTES_MAX;

@@ -14,7 +14,11 @@ use crate::state::{Exit, Frame};
 
 /// Pushes the reply at the start of `rest`, which the server has written. After a pause it is
 /// called with the same reply, and finds its table at the top of the frame.
-pub fn push_reply(frame: &mut Frame<'_>, rest: &mut &[u8], can_pause: bool) -> Result<At, Exit> {
+pub(crate) fn push_reply(
+    frame: &mut Frame<'_>,
+    rest: &mut &[u8],
+    can_pause: bool,
+) -> Result<At, Exit> {
     let end = memchr::memchr(b'\r', rest).ok_or("the command has no reply")?;
     let (kind, line) = (rest[0], &rest[1..end]);
     *rest = &rest[end + 2..];
@@ -92,7 +96,7 @@ fn is_pause_due(frame: &mut Frame<'_>, nth: usize) -> bool {
 }
 
 /// Pushes a table of one field.
-pub fn push_wrapped(stack: &mut Stack<'_>, name: &CStr, value: Value<'_>) -> At {
+pub(crate) fn push_wrapped(stack: &mut Stack<'_>, name: &CStr, value: Value<'_>) -> At {
     let table = stack.push_table(0, 1);
     stack.push(value);
     stack.set_field(table, name);
@@ -109,7 +113,7 @@ fn push_verbatim(stack: &mut Stack<'_>, bytes: &[u8]) -> At {
 }
 
 /// Writes a script's result. No metamethod is called.
-pub fn write_value(
+pub(crate) fn write_value(
     frame: &mut Frame<'_>,
     at: At,
     depth: usize,
@@ -211,7 +215,7 @@ fn write_aggregate(
 }
 
 /// Writes the remaining elements of an array. Only a result's outermost array can pause midway.
-pub fn write_elements(
+pub(crate) fn write_elements(
     frame: &mut Frame<'_>,
     (table, mut remaining): (At, std::ops::RangeInclusive<usize>),
     depth: usize,
@@ -236,13 +240,13 @@ pub fn write_elements(
 }
 
 /// The keys of a table.
-pub struct Shape {
+pub(crate) struct Shape {
     pub count: usize,
     /// The highest key, if all keys are positive integers.
     pub last_index: Option<usize>,
 }
 
-pub fn shape_of(frame: &mut Frame<'_>, table: At) -> Shape {
+pub(crate) fn shape_of(frame: &mut Frame<'_>, table: At) -> Shape {
     let (mut shape, mut cursor) = (Shape { count: 0, last_index: Some(0) }, 0);
     while let Some(key) = frame.stack.push_next(table, &mut cursor) {
         shape.count += 1;
@@ -258,7 +262,7 @@ pub fn shape_of(frame: &mut Frame<'_>, table: At) -> Shape {
     shape
 }
 
-pub fn trim_line_ends(mut text: &[u8]) -> &[u8] {
+pub(crate) fn trim_line_ends(mut text: &[u8]) -> &[u8] {
     while let [rest @ .., b'\r' | b'\n'] = text {
         text = rest;
     }

@@ -19,10 +19,10 @@ use crate::dialect;
 use crate::limits::{MEMORY_BYTES_MAX, SOURCE_BYTES_MAX};
 
 /// A position in the frame, from 1.
-pub type At = u32;
+pub(crate) type At = u32;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Value<'a> {
+pub(crate) enum Value<'a> {
     Nil,
     Boolean(bool),
     Number(f64),
@@ -81,7 +81,7 @@ impl Bytecode {
     }
 }
 
-pub struct Stack<'a> {
+pub(crate) struct Stack<'a> {
     lua: *mut ffi::lua_State,
     /// The number of initial values. They are never popped, so their strings live for `'a`.
     arguments: At,
@@ -94,25 +94,25 @@ pub struct Stack<'a> {
 impl<'a> Stack<'a> {
     /// # Safety
     /// Nothing else uses the thread during `'a`, and the allocator refuses nothing.
-    pub unsafe fn new(lua: *mut ffi::lua_State) -> Stack<'a> {
+    pub(crate) unsafe fn new(lua: *mut ffi::lua_State) -> Stack<'a> {
         // SAFETY: the thread is alive.
         let top = unsafe { ffi::lua_gettop(lua) } as At;
         Stack { lua, arguments: top, top, capacity: top, frame: PhantomData }
     }
 
-    pub fn arguments(&self) -> At {
+    pub(crate) fn arguments(&self) -> At {
         self.arguments
     }
 
-    pub fn top(&self) -> At {
+    pub(crate) fn top(&self) -> At {
         self.top
     }
 
-    pub fn argument(&self, at: At) -> Value<'a> {
+    pub(crate) fn argument(&self, at: At) -> Value<'a> {
         if at > self.arguments { Value::Nil } else { self.read(at) }
     }
 
-    pub fn get(&self, at: At) -> Value<'_> {
+    pub(crate) fn get(&self, at: At) -> Value<'_> {
         self.read(at)
     }
 
@@ -136,7 +136,7 @@ impl<'a> Stack<'a> {
         }
     }
 
-    pub fn type_name(&self, at: At) -> &'static str {
+    pub(crate) fn type_name(&self, at: At) -> &'static str {
         // SAFETY: the index is valid, and the names are static.
         let name = unsafe {
             CStr::from_ptr(ffi::lua_typename(self.lua, ffi::lua_type(self.lua, self.index(at))))
@@ -145,7 +145,7 @@ impl<'a> Stack<'a> {
     }
 
     /// An argument that is a number, or a string that reads as one.
-    pub fn to_number(&self, at: At) -> Option<f64> {
+    pub(crate) fn to_number(&self, at: At) -> Option<f64> {
         let (at, mut is_number) = ((at <= self.arguments).then(|| self.index(at))?, 0);
         // SAFETY: the index is valid.
         let number = unsafe { ffi::lua_tonumberx(self.lua, at, &mut is_number) };
@@ -153,7 +153,7 @@ impl<'a> Stack<'a> {
     }
 
     /// An argument that is a string, or a number, which becomes one.
-    pub fn coerce_to_bytes(&mut self, at: At) -> Option<&'a [u8]> {
+    pub(crate) fn coerce_to_bytes(&mut self, at: At) -> Option<&'a [u8]> {
         if let Value::Number(_) = self.argument(at) {
             // SAFETY: the index is valid.
             unsafe { ffi::lua_tolstring(self.lua, self.index(at), ptr::null_mut()) };
@@ -163,7 +163,7 @@ impl<'a> Stack<'a> {
 
     /// [`Value::Table`] pushes a new, empty table.
     #[inline]
-    pub fn push(&mut self, value: Value<'_>) -> At {
+    pub(crate) fn push(&mut self, value: Value<'_>) -> At {
         let (lua, at) = (self.lua, self.grow(1));
         // SAFETY: there is room for one value, and a string is within Luau's bound.
         unsafe {
@@ -183,28 +183,28 @@ impl<'a> Stack<'a> {
     }
 
     /// Pushes a table with these capacity hints.
-    pub fn push_table(&mut self, elements: usize, fields: usize) -> At {
+    pub(crate) fn push_table(&mut self, elements: usize, fields: usize) -> At {
         let (at, bounded) = (self.grow(1), |count: usize| count.min(1 << 12) as c_int);
         // SAFETY: there is room for one value.
         unsafe { ffi::lua_createtable(self.lua, bounded(elements), bounded(fields)) };
         at
     }
 
-    pub fn push_function(&mut self, name: &CStr, Bytecode(code): &Bytecode) {
+    pub(crate) fn push_function(&mut self, name: &CStr, Bytecode(code): &Bytecode) {
         self.grow(1);
         // SAFETY: the code is the compiler's. The loader catches its own errors, and leaves one
         // value in any case.
         unsafe { ffi::luau_load(self.lua, name.as_ptr(), code.as_ptr().cast(), code.len(), 0) };
     }
 
-    pub fn push_element(&mut self, table: At, nth: usize) -> At {
+    pub(crate) fn push_element(&mut self, table: At, nth: usize) -> At {
         let (table, at) = (self.table(table), self.grow(1));
         // SAFETY: it is a table, and there is room for one value.
         unsafe { ffi::lua_rawgeti_(self.lua, table, nth as c_int) };
         at
     }
 
-    pub fn push_field(&mut self, table: At, name: &CStr) -> At {
+    pub(crate) fn push_field(&mut self, table: At, name: &CStr) -> At {
         let (table, at) = (self.table(table), self.grow(1));
         // SAFETY: it is a table, and there is room for one value.
         unsafe { ffi::lua_rawgetfield(self.lua, table, name.as_ptr()) };
@@ -212,7 +212,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Pushes the next key and its value, and returns the key's position. A walk begins at 0.
-    pub fn push_next(&mut self, table: At, cursor: &mut u32) -> Option<At> {
+    pub(crate) fn push_next(&mut self, table: At, cursor: &mut u32) -> Option<At> {
         let (table, key) = (self.table(table), self.grow(2) - 1);
         let from = c_int::try_from(*cursor).unwrap_or(c_int::MAX);
         // SAFETY: it is a table, there is room for two values, and any cursor from 0 is allowed.
@@ -224,7 +224,7 @@ impl<'a> Stack<'a> {
         Some(key)
     }
 
-    pub fn push_metatable(&mut self, table: At) -> Option<At> {
+    pub(crate) fn push_metatable(&mut self, table: At) -> Option<At> {
         let (table, at) = (self.table(table), self.grow(1));
         // SAFETY: there is room for one value.
         let has_one = unsafe { ffi::lua_getmetatable(self.lua, table) } != 0;
@@ -233,32 +233,32 @@ impl<'a> Stack<'a> {
     }
 
     /// Lets code with this environment use the globals that were bound when it was loaded.
-    pub fn trust_environment(&mut self, table: At) {
+    pub(crate) fn trust_environment(&mut self, table: At) {
         // SAFETY: it is a table.
         unsafe { ffi::lua_setsafeenv(self.lua, self.table(table), 1) };
     }
 
     /// A new reference to the top value, in the registry.
-    pub fn refer_to_top(&mut self) -> c_int {
+    pub(crate) fn refer_to_top(&mut self) -> c_int {
         assert!(self.top > 0);
         // SAFETY: the value is there.
         unsafe { ffi::lua_ref(self.lua, -1) }
     }
 
     /// Moves the top value into a table.
-    pub fn set_element(&mut self, table: At, nth: usize) {
+    pub(crate) fn set_element(&mut self, table: At, nth: usize) {
         let table = self.writable(table, 1);
         // SAFETY: the table may be written, and the value is there.
         unsafe { ffi::lua_rawseti_(self.lua, table, nth as c_int) };
     }
 
-    pub fn set_field(&mut self, table: At, name: &CStr) {
+    pub(crate) fn set_field(&mut self, table: At, name: &CStr) {
         let table = self.writable(table, 1);
         // SAFETY: as above.
         unsafe { ffi::lua_rawsetfield(self.lua, table, name.as_ptr()) };
     }
 
-    pub fn set_metatable(&mut self, table: At) {
+    pub(crate) fn set_metatable(&mut self, table: At) {
         self.table(self.top);
         let table = self.writable(table, 1);
         // SAFETY: as above, and the value is a table.
@@ -266,7 +266,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Replaces the table at the top by a table that has it as its only field.
-    pub fn wrap_top(&mut self, name: &CStr) {
+    pub(crate) fn wrap_top(&mut self, name: &CStr) {
         let inner = self.table(self.top);
         self.push_table(0, 1);
         self.top -= 1;
@@ -278,7 +278,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Moves the key and the value at the top into a table.
-    pub fn set_pair(&mut self, table: At) -> Result<(), &'static str> {
+    pub(crate) fn set_pair(&mut self, table: At) -> Result<(), &'static str> {
         match self.get(self.top - 1) {
             Value::Nil => return Err("table index is nil"),
             Value::Number(number) if number.is_nan() => return Err("table index is NaN"),
@@ -291,7 +291,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Moves the top value to an earlier position.
-    pub fn replace(&mut self, at: At) {
+    pub(crate) fn replace(&mut self, at: At) {
         assert!(at > self.arguments && at < self.top);
         self.top -= 1;
         // SAFETY: the index is valid, and not an argument's.
@@ -299,7 +299,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Drops the values from this position on.
-    pub fn drop_from(&mut self, at: At) {
+    pub(crate) fn drop_from(&mut self, at: At) {
         assert!(at > self.arguments && at <= self.top + 1);
         self.top = at - 1;
         // SAFETY: the frame only shrinks, and keeps its arguments.

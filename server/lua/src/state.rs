@@ -23,10 +23,10 @@ use crate::limits::{MEMORY_BYTES_MAX, TICKS_PER_QUESTION};
 use crate::stack::{At, Bytecode, Stack, Value};
 
 /// A function of the libraries. It returns the number of its results.
-pub type Native = fn(&mut Frame<'_>) -> Result<At, Exit>;
+pub(crate) type Native = fn(&mut Frame<'_>) -> Result<At, Exit>;
 
 /// Ways to leave a [`Native`] without returning results.
-pub enum Exit {
+pub(crate) enum Exit {
     /// Raises this text, prefixed with the source position.
     Error(String),
     /// Raises the value on top of the stack.
@@ -43,7 +43,7 @@ impl<T: Into<String>> From<T> for Exit {
 }
 
 /// The call context of a [`Native`].
-pub struct Frame<'a> {
+pub(crate) struct Frame<'a> {
     pub stack: Stack<'a>,
     pub session: &'a mut Session,
     pub host: &'a mut dyn Host,
@@ -53,12 +53,12 @@ pub struct Frame<'a> {
 }
 
 impl Frame<'_> {
-    pub fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.shared.used_bytes.get()
     }
 
     /// Fails if `bytes` more would exceed the script memory limit.
-    pub fn check_room(&self, bytes: usize) -> Result<(), Exit> {
+    pub(crate) fn check_room(&self, bytes: usize) -> Result<(), Exit> {
         let total = self.used_bytes().saturating_add(bytes);
         match total <= self.shared.granted_bytes.get() || self.shared.grant_heap(self.host, total) {
             true => Ok(()),
@@ -68,7 +68,7 @@ impl Frame<'_> {
 
     /// Fails if a command or reply buffer may not grow from `before` to `after` bytes.
     #[inline]
-    pub fn check_buffer(&self, before: usize, after: usize) -> Result<(), Exit> {
+    pub(crate) fn check_buffer(&self, before: usize, after: usize) -> Result<(), Exit> {
         if before / UNCHECKED_BYTES_MAX == after / UNCHECKED_BYTES_MAX
             || after <= REPLY_BYTES_MAX && self.host.can_spare(after)
         {
@@ -79,12 +79,12 @@ impl Frame<'_> {
     }
 
     /// Charges work to the script, which brings the next poll of the host closer.
-    pub fn spend(&self, ticks: i32) {
+    pub(crate) fn spend(&self, ticks: i32) {
         self.shared.spend(ticks);
     }
 
     /// Pauses or stops if due, and checks memory. Call in every loop that a script can make long.
-    pub fn tick(&mut self) -> Result<(), Exit> {
+    pub(crate) fn tick(&mut self) -> Result<(), Exit> {
         if self.shared.is_poll_due() {
             let can_pause = self.shared.is_on_fiber();
             match self.shared.poll_host(self.host, can_pause) {
@@ -165,7 +165,7 @@ impl Function {
 }
 
 /// A coroutine for one script at a time.
-pub struct Thread {
+pub(crate) struct Thread {
     coroutine: c_int,
     /// KEYS and ARGV, saved while paused.
     saved_args: Option<[c_int; 2]>,
@@ -175,14 +175,14 @@ pub struct Thread {
     fiber: Option<Fiber>,
 }
 
-pub enum Resumed<R> {
+pub(crate) enum Resumed<R> {
     Ended(R),
     Paused,
     Stopped,
 }
 
 /// The end of a script. The frame's top has the error, and its first argument the result.
-pub enum Ending {
+pub(crate) enum Ending {
     Returned,
     Failed { line: Option<u32> },
 }
@@ -194,7 +194,7 @@ const LIBRARY_NAME: &CStr = c"@user_function";
 /// Luau's memory category for function libraries and their calls. All else has 0.
 const FUNCTIONS_CATEGORY: c_int = 1;
 
-pub struct State {
+pub(crate) struct State {
     lua: *mut ffi::lua_State,
     shared: NonNull<Shared>,
     /// The result of the prelude: it runs the top level of a library.
@@ -206,7 +206,10 @@ unsafe impl Send for State {}
 
 impl State {
     /// `prelude` gets a table of the libraries by name, and `cjson.null`.
-    pub fn new(libraries: &[(&CStr, &'static [(&CStr, Native)])], prelude: &Bytecode) -> State {
+    pub(crate) fn new(
+        libraries: &[(&CStr, &'static [(&CStr, Native)])],
+        prelude: &Bytecode,
+    ) -> State {
         let shared = NonNull::from(Box::leak(Box::<Shared>::default()));
         // SAFETY: `shared` lives until the state is closed. A new state has room for these few
         // values. Each upvalue points to a static row, as `call_native` expects.
@@ -247,22 +250,22 @@ impl State {
         unsafe { self.shared.as_ref() }
     }
 
-    pub fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.shared().used_bytes.get()
     }
 
-    pub fn function_bytes(&self) -> usize {
+    pub(crate) fn function_bytes(&self) -> usize {
         // SAFETY: this only reads a counter.
         unsafe { ffi::lua_totalbytes(self.lua, FUNCTIONS_CATEGORY) }
     }
 
     /// Whether the last [`State::resume`] was refused memory.
-    pub fn is_out_of_memory(&self) -> bool {
+    pub(crate) fn is_out_of_memory(&self) -> bool {
         self.shared().is_out_of_memory.get()
     }
 
     /// Sets a field of the `redis` library.
-    pub fn set_constant(&mut self, name: &CStr, value: Value<'_>) {
+    pub(crate) fn set_constant(&mut self, name: &CStr, value: Value<'_>) {
         // SAFETY: no script runs, and the prelude has made `redis` a table.
         unsafe {
             ffi::lua_rawgetfield(self.lua, ffi::LUA_GLOBALSINDEX, c"redis".as_ptr());
@@ -275,14 +278,14 @@ impl State {
     }
 
     /// A step of the collector. True at the end of a cycle.
-    pub fn collect_step(&mut self) -> bool {
+    pub(crate) fn collect_step(&mut self) -> bool {
         let granted = &self.shared().granted_bytes;
         granted.set(granted.get().min(self.used_bytes() + UNCHECKED_BYTES_MAX));
         // SAFETY: no script runs.
         unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCSTEP, 64) != 0 }
     }
 
-    pub fn load(&mut self, code: &Bytecode) -> Function {
+    pub(crate) fn load(&mut self, code: &Bytecode) -> Function {
         // SAFETY: no script runs, and the value is taken from the stack again.
         unsafe {
             // Set KEYS and ARGV to nil first: the loader binds the current values of globals into
@@ -294,11 +297,11 @@ impl State {
         }
     }
 
-    pub fn unload(&mut self, Function(reference): Function) {
+    pub(crate) fn unload(&mut self, Function(reference): Function) {
         self.release(reference);
     }
 
-    pub fn new_thread(&mut self) -> Thread {
+    pub(crate) fn new_thread(&mut self) -> Thread {
         // SAFETY: as in `load`.
         unsafe {
             ffi::lua_newthread(self.lua);
@@ -311,7 +314,7 @@ impl State {
         }
     }
 
-    pub fn drop_thread(&mut self, mut thread: Thread) {
+    pub(crate) fn drop_thread(&mut self, mut thread: Thread) {
         if thread.fiber.is_some() {
             // A stopped script unwinds its native frames without calling the host.
             self.shared().is_stopped.set(true);
@@ -333,7 +336,7 @@ impl State {
 
     /// Makes a thread ready for a function. `push_args` pushes KEYS and ARGV, for globals or as
     /// arguments. No other thread may run before this one is resumed.
-    pub fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         thread: &mut Thread,
         function: &Function,
@@ -359,7 +362,7 @@ impl State {
     }
 
     /// A new thread that is ready for the top level of a library.
-    pub fn prepare_library(&mut self, code: &Bytecode) -> Thread {
+    pub(crate) fn prepare_library(&mut self, code: &Bytecode) -> Thread {
         let thread = Thread { arguments: 1, ..self.new_thread() };
         let coroutine = self.coroutine(&thread);
         // SAFETY: no script runs, and a new thread has room for two values.
@@ -374,7 +377,7 @@ impl State {
     }
 
     /// Runs a thread until it pauses or ends. After its end it can be prepared again.
-    pub fn resume<R>(
+    pub(crate) fn resume<R>(
         &mut self,
         thread: &mut Thread,
         session: &mut Session,

@@ -1,7 +1,7 @@
 //! Numbers and errors as Lua 5.1 prints them.
 
 /// Gives `consume` a number as C's `%.{digits}g` prints it. `digits` is from 1 to 14.
-pub fn with_number<R>(number: f64, digits: usize, consume: impl FnOnce(&str) -> R) -> R {
+pub(crate) fn with_number<R>(number: f64, digits: usize, consume: impl FnOnce(&str) -> R) -> R {
     let integer = number as i64;
     if (integer as f64).to_bits() == number.to_bits()
         && integer.unsigned_abs() < 10u64.pow(digits as u32)
@@ -30,7 +30,7 @@ fn without_zeros(text: &str) -> &str {
 const ERROR_BYTES_MAX: usize = 1024;
 
 /// Lua 5.1's text for an error of Luau, where they differ. Luau does not name variables.
-pub fn reword(error: &[u8]) -> Option<String> {
+pub(crate) fn reword(error: &[u8]) -> Option<String> {
     let error =
         std::str::from_utf8(Some(error).filter(|error| error.len() < ERROR_BYTES_MAX)?).ok()?;
     let (position, text) = match error.split_once(": ") {
@@ -43,7 +43,7 @@ pub fn reword(error: &[u8]) -> Option<String> {
 }
 
 /// Names the field in the error for a call of nil, if its line has no other call.
-pub fn name_called_field(error: &[u8], source: &[u8], line: usize) -> Option<Vec<u8>> {
+pub(crate) fn name_called_field(error: &[u8], source: &[u8], line: usize) -> Option<Vec<u8>> {
     let head = error.strip_suffix(b"a nil value")?;
     head.strip_suffix(format!(":{line}: attempt to call ").as_bytes())?;
     let code = source.split(|byte| *byte == b'\n').nth(line.checked_sub(1)?)?;

@@ -25,7 +25,7 @@ use super::socket;
 use super::token::{Completion, Kind, Token};
 
 #[derive(Default)]
-pub struct Connections {
+pub(crate) struct Connections {
     slots: Vec<Slot>,
     free: Vec<u32>,
     /// Sends queued in this turn, submitted at its end after inter-core wakeups.
@@ -91,7 +91,7 @@ enum SendState {
 
 impl Connections {
     /// Adds a socket and starts receiving.
-    pub fn open(
+    pub(crate) fn open(
         &mut self,
         ring: &mut Ring,
         fd: OwnedFd,
@@ -114,12 +114,12 @@ impl Connections {
     }
 
     /// Whether any socket has an operation in flight.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.slots.iter().any(|slot| slot.in_flight())
     }
 
     /// Queues bytes for `submit_sends`. Drops them if the connection ended in this turn.
-    pub fn queue_send(&mut self, conn: ConnId, bytes: Vec<u8>, await_sent: bool) {
+    pub(crate) fn queue_send(&mut self, conn: ConnId, bytes: Vec<u8>, await_sent: bool) {
         assert!(!bytes.is_empty(), "a send of nothing would never be reported");
         if let Some(slot) = self.queue(conn, await_sent) {
             slot.outgoing = bytes;
@@ -127,7 +127,7 @@ impl Connections {
     }
 
     /// Like [`Connections::queue_send`], for a reply that references large strings without copying.
-    pub fn queue_spliced(&mut self, conn: ConnId, bytes: Spliced, await_sent: bool) {
+    pub(crate) fn queue_spliced(&mut self, conn: ConnId, bytes: Spliced, await_sent: bool) {
         if let Some(slot) = self.queue(conn, await_sent) {
             slot.scattered = Some(Scattered::new(bytes));
         }
@@ -147,7 +147,7 @@ impl Connections {
 
     /// Submits the queued sends.
     #[inline]
-    pub fn submit_sends(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
+    pub(crate) fn submit_sends(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
         match self.queued_sends.len() {
             0 => Ok(()),
             count => self.submit_first(ring, count),
@@ -191,7 +191,7 @@ impl Connections {
 
     /// Turns an incomplete quick send into an ordinary one. Call for each send completion before
     /// `confirm_sends`.
-    pub fn record_send_completion(&mut self, token: Token) {
+    pub(crate) fn record_send_completion(&mut self, token: Token) {
         let slot = &mut self.slots[token.index as usize];
         slot.assert_generation(token);
         if slot.send == SendState::Quick {
@@ -200,7 +200,7 @@ impl Connections {
     }
 
     /// Called for each completion of a receive, when it is collected.
-    pub fn record_receive_completion(&mut self, token: Token, result: i32) {
+    pub(crate) fn record_receive_completion(&mut self, token: Token, result: i32) {
         if is_disconnect(result) {
             self.disconnects.push(token);
         }
@@ -208,7 +208,7 @@ impl Connections {
 
     /// Notifies the machine of disconnects among the collected completions. Call before delivering
     /// any of them, while the slots still belong to those connections.
-    pub fn report_disconnects<M: Machine>(&mut self, machine: &mut M) {
+    pub(crate) fn report_disconnects<M: Machine>(&mut self, machine: &mut M) {
         if self.disconnects.is_empty() {
             return;
         }
@@ -229,7 +229,7 @@ impl Connections {
 
     /// Treats quick sends without a completion as successful. Call only after everything is
     /// submitted, and all completions are collected and noted.
-    pub fn confirm_sends<M: Machine>(
+    pub(crate) fn confirm_sends<M: Machine>(
         &mut self,
         ring: &mut Ring,
         machine: &mut M,
@@ -252,13 +252,13 @@ impl Connections {
         self.quick_sends = quick;
     }
 
-    pub fn pause(&mut self, ring: &mut Ring, conn: ConnId) -> Result<(), RuntimeError> {
+    pub(crate) fn pause(&mut self, ring: &mut Ring, conn: ConnId) -> Result<(), RuntimeError> {
         let Some(slot) = self.get(conn) else { return Ok(()) };
         slot.paused = true;
         slot.cancel_receive(ring, conn.index)
     }
 
-    pub fn resume(&mut self, ring: &mut Ring, conn: ConnId) -> Result<(), RuntimeError> {
+    pub(crate) fn resume(&mut self, ring: &mut Ring, conn: ConnId) -> Result<(), RuntimeError> {
         let Some(slot) = self.get(conn) else { return Ok(()) };
         slot.paused = false;
         // If a cancellation is in flight, its completion re-arms the receive.
@@ -267,7 +267,7 @@ impl Connections {
 
     /// Begins to hand a connection over to another core, with the `bytes` already received. `true`
     /// if a client's slot is free already.
-    pub fn hand_over(
+    pub(crate) fn hand_over(
         &mut self,
         ring: &mut Ring,
         conn: ConnId,
@@ -287,12 +287,12 @@ impl Connections {
     }
 
     /// Drains the connections that are ready to move to another core.
-    pub fn take_handed(&mut self) -> std::vec::Drain<'_, (u16, Handover)> {
+    pub(crate) fn take_handed(&mut self) -> std::vec::Drain<'_, (u16, Handover)> {
         self.handovers.drain(..)
     }
 
     /// Shuts down the write side after the send in flight.
-    pub fn end_send(&mut self, conn: ConnId) {
+    pub(crate) fn end_send(&mut self, conn: ConnId) {
         let Some(slot) = self.get(conn) else { return };
         slot.shutdown_after_send = true;
         if slot.send == SendState::Idle {
@@ -311,7 +311,7 @@ impl Connections {
     }
 
     /// Starts closing a connection. `true` if a client's slot is free already.
-    pub fn close(&mut self, ring: &mut Ring, conn: ConnId) -> Result<bool, RuntimeError> {
+    pub(crate) fn close(&mut self, ring: &mut Ring, conn: ConnId) -> Result<bool, RuntimeError> {
         let Some(slot) = self.get(conn) else { return Ok(false) };
         slot.closing = true;
         if slot.send == SendState::Queued {
@@ -325,7 +325,7 @@ impl Connections {
     }
 
     /// Closes all connections at shutdown.
-    pub fn close_all(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
+    pub(crate) fn close_all(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
         for index in 0..self.slots.len() as u32 {
             let slot = &mut self.slots[index as usize];
             if slot.fd.is_some() && !slot.closing {
@@ -339,7 +339,7 @@ impl Connections {
 
     /// A receive completed. The bytes go to the machine out of the provided buffer. `true` if a
     /// client's slot became free.
-    pub fn on_receive<M: Machine>(
+    pub(crate) fn on_receive<M: Machine>(
         &mut self,
         ring: &mut Ring,
         buffers: &mut Buffers,
@@ -390,7 +390,7 @@ impl Connections {
 
     /// A send completed: the rest is sent, or the machine gets its buffer back. `true` if a
     /// client's slot became free.
-    pub fn on_send<M: Machine>(
+    pub(crate) fn on_send<M: Machine>(
         &mut self,
         ring: &mut Ring,
         machine: &mut M,

@@ -28,7 +28,7 @@ struct Times {
 
 impl Contention {
     /// Must be used on the core's thread.
-    pub fn new(pinned_to: Option<usize>) -> Contention {
+    pub(crate) fn new(pinned_to: Option<usize>) -> Contention {
         Contention {
             pinned_to,
             statistics: File::open("/proc/thread-self/schedstat").ok(),
@@ -39,12 +39,12 @@ impl Contention {
     }
 
     /// Also true as long as the kernel has given no figures.
-    pub fn is_shared(&self) -> bool {
+    pub(crate) fn is_shared(&self) -> bool {
         self.shared_until_ns.is_some() || self.last.running_ns == 0
     }
 
     #[inline]
-    pub fn on_turn(&mut self, now_ns: u64) {
+    pub(crate) fn on_turn(&mut self, now_ns: u64) {
         if now_ns >= self.next_sample_ns {
             self.sample(now_ns);
         }

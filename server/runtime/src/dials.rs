@@ -17,13 +17,13 @@ use super::socket;
 use super::token::{Completion, GENERATION_MASK, Kind, Target, Token};
 
 /// The result of a connection attempt.
-pub struct Dialed {
+pub(crate) struct Dialed {
     pub attempt: u64,
     pub result: Result<OwnedFd, OsError>,
 }
 
 #[derive(Default)]
-pub struct Dials {
+pub(crate) struct Dials {
     slots: Vec<Slot>,
     free: Vec<u32>,
     /// Connects that failed before submission.
@@ -48,16 +48,16 @@ struct Dial {
 }
 
 impl Dials {
-    pub fn from(local_addresses: Vec<SocketAddr>) -> Dials {
+    pub(crate) fn from(local_addresses: Vec<SocketAddr>) -> Dials {
         Dials { local_addresses, ..Dials::default() }
     }
 
     /// Sets this node's peer addresses, to which outgoing sockets bind.
-    pub fn set_local_addresses(&mut self, local_addresses: Vec<SocketAddr>) {
+    pub(crate) fn set_local_addresses(&mut self, local_addresses: Vec<SocketAddr>) {
         self.local_addresses = local_addresses;
     }
 
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         ring: &mut Ring,
         attempt: u64,
@@ -94,7 +94,7 @@ impl Dials {
     }
 
     /// Handles a completion of a connect or its timeout. Returns the connect's result, if any.
-    pub fn on_completion(&mut self, token: Token, completion: Completion) -> Option<Dialed> {
+    pub(crate) fn on_completion(&mut self, token: Token, completion: Completion) -> Option<Dialed> {
         let slot = &mut self.slots[token.index as usize];
         assert!(slot.generation & GENERATION_MASK == token.generation, "a late completion");
         let Some(dial) = &mut slot.dial else {
@@ -119,21 +119,21 @@ impl Dials {
         dialed
     }
 
-    pub fn take_failed(&mut self) -> Vec<Dialed> {
+    pub(crate) fn take_failed(&mut self) -> Vec<Dialed> {
         std::mem::take(&mut self.failed)
     }
 
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         !self.failed.is_empty()
     }
 
     /// Whether any connect is in flight.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.slots.iter().any(|slot| slot.dial.is_some())
     }
 
     /// Cancels all connects at shutdown.
-    pub fn cancel_all(&self, ring: &mut Ring) -> Result<(), RuntimeError> {
+    pub(crate) fn cancel_all(&self, ring: &mut Ring) -> Result<(), RuntimeError> {
         for (index, slot) in self.slots.iter().enumerate() {
             if let Some(fd) = slot.dial.as_ref().and_then(|dial| dial.fd.as_ref()) {
                 let target = Token::new(Kind::Connect, slot.generation, index as u32);

@@ -35,7 +35,7 @@ mod opening;
 mod waiting;
 
 /// Field order matters: the ring must be dropped before any memory that it references.
-pub struct Driver<M: Drives> {
+pub(crate) struct Driver<M: Drives> {
     ring: Ring,
     buffers: Buffers,
     connections: Connections,
@@ -72,7 +72,7 @@ pub struct Driver<M: Drives> {
 
 impl<M: Drives> Driver<M> {
     /// Makes the core's ring; must be called on the core's own thread.
-    pub fn new(
+    pub(crate) fn new(
         config: &Config,
         core: CoreId,
         (machine, lender): (M, Option<Lender<M>>),
@@ -135,7 +135,7 @@ impl<M: Drives> Driver<M> {
     }
 
     /// Runs until every core has stopped or one has failed.
-    pub fn run(mut self) -> Result<(), RuntimeError> {
+    pub(crate) fn run(mut self) -> Result<(), RuntimeError> {
         let result = self.run_turns();
         let drained = self.drain();
         if !matches!(drained, Ok(true)) {

@@ -97,7 +97,11 @@ impl Epoll {
         Ok(backend)
     }
 
-    pub fn push_accept(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_accept(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         // `accept` has no per-call non-blocking flag.
         match ioctl_fionbio(fd, true) {
             Ok(()) => self.begin_read(fd, token),
@@ -106,13 +110,21 @@ impl Epoll {
         Ok(())
     }
 
-    pub fn push_receive(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_receive(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         self.begin_read(fd, token);
         Ok(())
     }
 
     /// The eventfd is never read: each write to it is an edge.
-    pub fn push_event(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_event(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         let registered = self.register(fd);
         registered
             .map_err(|error| RuntimeError::Epoll { what: "epoll_ctl", error: error.into() })?;
@@ -122,7 +134,7 @@ impl Epoll {
 
     /// # Safety
     /// The bytes stay in place, unchanged, until completion. A quick send ends in this call.
-    pub unsafe fn push_send(
+    pub(crate) unsafe fn push_send(
         &mut self,
         fd: BorrowedFd<'_>,
         bytes: &[u8],
@@ -151,7 +163,7 @@ impl Epoll {
 
     /// # Safety
     /// None is needed: the target is not kept.
-    pub unsafe fn push_connect(
+    pub(crate) unsafe fn push_connect(
         &mut self,
         fd: BorrowedFd<'_>,
         target: &Target,
@@ -181,7 +193,11 @@ impl Epoll {
     /// # Safety
     /// What the call points at stays in place, unchanged, until it has completed or this value was
     /// dropped.
-    pub unsafe fn push_file(&mut self, call: FileCall, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) unsafe fn push_file(
+        &mut self,
+        call: FileCall,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         // SAFETY: the caller's promise.
         if !unsafe { self.files.submit(call, token) } {
             self.completions.push_back(Completion::last(token, -libc::ECANCELED));
@@ -255,7 +271,7 @@ impl Epoll {
         into.extend(self.completions.drain(..capacity));
     }
 
-    pub fn has_completions(&self) -> bool {
+    pub(crate) fn has_completions(&self) -> bool {
         !self.completions.is_empty()
     }
 

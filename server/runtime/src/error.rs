@@ -81,7 +81,7 @@ pub enum RuntimeError {
 
 impl RuntimeError {
     /// Whether io_uring is forbidden, too old or short of memory.
-    pub fn is_lack_of_io_uring(&self) -> bool {
+    pub(crate) fn is_lack_of_io_uring(&self) -> bool {
         match self {
             Self::Forbidden { .. } | Self::Missing { .. } => true,
             Self::Ring { error, .. } => matches!(

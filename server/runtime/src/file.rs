@@ -167,7 +167,7 @@ impl<B: LogBuffer> LogFiles<B> {
     }
 
     /// Opens a segment for writing before descriptors can run out.
-    pub fn open_segment(&mut self, segment: u64) -> Result<(), RuntimeError> {
+    pub(crate) fn open_segment(&mut self, segment: u64) -> Result<(), RuntimeError> {
         let path = disk::segment_path(&self.directory, segment);
         let explain = |OsError(errno)| {
             let error = std::io::Error::from_raw_os_error(errno);
@@ -181,7 +181,7 @@ impl<B: LogBuffer> LogFiles<B> {
     }
 
     /// Drops queued removals and paused segment preparations at shutdown.
-    pub fn cancel_waiting(&mut self) {
+    pub(crate) fn cancel_waiting(&mut self) {
         self.removals.truncate(1);
         self.is_shutting_down = true;
         for slot in std::mem::take(&mut self.throttled_prepares) {

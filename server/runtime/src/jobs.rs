@@ -164,7 +164,7 @@ impl Jobs {
 
     /// The results of finished jobs.
     #[inline]
-    pub fn take_done(&mut self) -> Vec<JobDone> {
+    pub(crate) fn take_done(&mut self) -> Vec<JobDone> {
         if self.running_count == 0 {
             return Vec::new();
         }

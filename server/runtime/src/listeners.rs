@@ -18,7 +18,7 @@ use super::socket::{self, AcceptFailure, CoreListeners};
 use super::timer;
 use super::token::{Completion, Kind, Token};
 
-pub struct Listeners {
+pub(crate) struct Listeners {
     core: CoreId,
     list: Vec<Listener>,
     /// Ports on which only this core accepts.
@@ -34,7 +34,7 @@ struct Listener {
 }
 
 impl Listeners {
-    pub fn new(config: &Config, core: CoreId, listeners: CoreListeners) -> Self {
+    pub(crate) fn new(config: &Config, core: CoreId, listeners: CoreListeners) -> Self {
         let list = listeners.into_iter();
         let list = list.map(|(port, fd)| Listener { port, fd, armed: false }).collect();
         let core_addresses = config.core_listen.iter().filter(|(owner, _)| *owner == core);
@@ -43,12 +43,12 @@ impl Listeners {
     }
 
     /// Whether only this core accepts on `port`.
-    pub fn is_own_port(&self, port: u16) -> bool {
+    pub(crate) fn is_own_port(&self, port: u16) -> bool {
         self.exclusive_ports.contains(&port)
     }
 
     /// Opens the peer port if it is not open yet. A failure does not affect clients.
-    pub fn listen_to_nodes(&mut self, addresses: &[SocketAddr]) {
+    pub(crate) fn listen_to_nodes(&mut self, addresses: &[SocketAddr]) {
         if self.list.iter().any(|listener| listener.port == Port::Peer) {
             return;
         }
@@ -69,7 +69,7 @@ impl Listeners {
     }
 
     /// Starts accepting on each idle listener.
-    pub fn arm(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
+    pub(crate) fn arm(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
         for (index, listener) in self.list.iter_mut().enumerate() {
             if std::mem::replace(&mut listener.armed, true) {
                 continue;
@@ -80,7 +80,7 @@ impl Listeners {
         Ok(())
     }
 
-    pub fn cancel(&self, ring: &mut Ring) -> Result<(), RuntimeError> {
+    pub(crate) fn cancel(&self, ring: &mut Ring) -> Result<(), RuntimeError> {
         for (index, listener) in self.list.iter().enumerate() {
             if listener.armed {
                 let target = Token::new(Kind::Accept, 0, index as u32);
@@ -91,7 +91,7 @@ impl Listeners {
     }
 
     /// Applies to clients accepted from now on.
-    pub fn set_keepalive(&self, seconds: u32) {
+    pub(crate) fn set_keepalive(&self, seconds: u32) {
         for listener in self.list.iter().filter(|listener| listener.port == Port::Client) {
             if let Err(error) = socket::set_keepalive_of_clients(&listener.fd, seconds) {
                 tracing::error!(
@@ -102,26 +102,26 @@ impl Listeners {
         }
     }
 
-    pub fn is_armed(&self) -> bool {
+    pub(crate) fn is_armed(&self) -> bool {
         self.list.iter().any(|listener| listener.armed)
     }
 
-    pub fn retry_ns(&self) -> Option<u64> {
+    pub(crate) fn retry_ns(&self) -> Option<u64> {
         self.retry_ns
     }
 
     /// Whether a retry is due; clears it if so.
-    pub fn take_due(&mut self) -> bool {
+    pub(crate) fn take_due(&mut self) -> bool {
         self.retry_ns.take_if(|at| *at <= timer::monotonic_ns()).is_some()
     }
 
     /// Whether listeners that have ended may be armed again.
-    pub fn may_arm(&self) -> bool {
+    pub(crate) fn may_arm(&self) -> bool {
         self.retry_ns.is_none()
     }
 
     /// An accept completed: a new connection, or none after a transient failure.
-    pub fn on_accept(
+    pub(crate) fn on_accept(
         &mut self,
         index: usize,
         completion: Completion,

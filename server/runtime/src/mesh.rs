@@ -14,13 +14,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::machine::io::Port;
 
-pub enum Packet<M> {
+pub(crate) enum Packet<M> {
     Message(M),
     /// A connection that was accepted by one core for another.
     Connection(Handover),
 }
 
-pub struct Handover {
+pub(crate) struct Handover {
     pub fd: OwnedFd,
     pub port: Port,
     pub peer: SocketAddr,
@@ -55,7 +55,7 @@ struct Inbox<M> {
 struct Counter(AtomicU64);
 
 /// One core's end of the mesh.
-pub struct Mesh<M> {
+pub(crate) struct Mesh<M> {
     core: usize,
     inboxes: Arc<[Inbox<M>]>,
     counter: Arc<Counter>,
@@ -77,7 +77,7 @@ pub struct Mesh<M> {
 }
 
 /// Connects `cores` cores. An inbox is full at `capacity` messages for each other core.
-pub fn connect<M: Send>(cores: usize, capacity: usize) -> Vec<Mesh<M>> {
+pub(crate) fn connect<M: Send>(cores: usize, capacity: usize) -> Vec<Mesh<M>> {
     assert!(cores >= 1 && capacity >= 1);
     let inbox = |_| Inbox { envelopes: Mutex::default(), len: AtomicUsize::new(0) };
     let inboxes: Arc<[Inbox<M>]> = (0..cores).map(inbox).collect();
@@ -131,7 +131,7 @@ impl Counter {
 
 impl<M> Mesh<M> {
     /// The message is not delivered before [`Mesh::publish`].
-    pub fn send(&mut self, to: usize, packet: Packet<M>) {
+    pub(crate) fn send(&mut self, to: usize, packet: Packet<M>) {
         let stamp = self.stamp.get_or_insert_with(|| new_stamp(&mut self.old_stamps));
         let envelope = Envelope { stamp: Arc::clone(stamp), from: self.core, packet };
         let mut envelopes = self.inboxes[to].lock();
@@ -144,12 +144,12 @@ impl<M> Mesh<M> {
         self.receivers.push(to);
     }
 
-    pub fn has_unpublished(&self) -> bool {
+    pub(crate) fn has_unpublished(&self) -> bool {
         self.stamp.is_some()
     }
 
     /// Makes this turn's messages visible at once. Returns their receivers.
-    pub fn publish(&mut self) -> impl Iterator<Item = usize> {
+    pub(crate) fn publish(&mut self) -> impl Iterator<Item = usize> {
         if let Some(stamp) = self.stamp.take() {
             stamp.store(SENT, SeqCst);
             self.counter.sequence_number(&stamp);
@@ -160,7 +160,7 @@ impl<M> Mesh<M> {
 
     /// By core: the messages in excess of its inbox's capacity, if this core has added to them.
     #[inline]
-    pub fn waiting(&mut self) -> &[u32] {
+    pub(crate) fn waiting(&mut self) -> &[u32] {
         if self.has_waiting {
             for (count, inbox) in self.waiting.iter_mut().zip(&*self.inboxes) {
                 *count = (*count).min(inbox.len.load(Relaxed).saturating_sub(self.capacity) as u32);
@@ -171,19 +171,19 @@ impl<M> Mesh<M> {
     }
 
     /// Whether this core overfilled an inbox. It is not notified of free space, so it must poll.
-    pub fn has_waiting(&self) -> bool {
+    pub(crate) fn has_waiting(&self) -> bool {
         self.has_waiting
     }
 
     #[inline]
-    pub fn has_incoming(&self) -> bool {
+    pub(crate) fn has_incoming(&self) -> bool {
         self.inboxes[self.core].len.load(Acquire) > 0
             || self.deferred.iter().any(|envelope| envelope.stamp.load(SeqCst) != SENDING)
     }
 
     /// Selects this turn's messages: all that were published before the call.
     #[inline]
-    pub fn take_cut(&mut self) {
+    pub(crate) fn take_cut(&mut self) {
         if self.has_incoming() {
             self.take_incoming();
         }
@@ -221,12 +221,12 @@ impl<M> Mesh<M> {
     }
 
     /// The messages selected by `take_cut`, in no particular order.
-    pub fn peek_cut(&self) -> impl Iterator<Item = &Packet<M>> {
+    pub(crate) fn peek_cut(&self) -> impl Iterator<Item = &Packet<M>> {
         self.batch.iter().map(|(.., packet)| packet)
     }
 
     /// The next message selected by `take_cut`, with its sender.
-    pub fn pop_cut(&mut self) -> Option<(usize, Packet<M>)> {
+    pub(crate) fn pop_cut(&mut self) -> Option<(usize, Packet<M>)> {
         self.batch.pop().map(|(_, from, packet)| (from, packet))
     }
 }

@@ -194,12 +194,12 @@ impl NewestFile {
     }
 
     /// The marker's current path, and its path for `segment`.
-    pub fn paths_to(&self, segment: u64) -> (PathBuf, PathBuf) {
+    pub(crate) fn paths_to(&self, segment: u64) -> (PathBuf, PathBuf) {
         let path = |segment| self.directory.join(marker_name(CORE_PREFIX, (self.core, segment)));
         (path(self.segment), path(segment))
     }
 
-    pub fn on_renamed(&mut self, segment: u64) {
+    pub(crate) fn on_renamed(&mut self, segment: u64) {
         self.segment = segment;
     }
 }

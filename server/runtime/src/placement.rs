@@ -109,12 +109,12 @@ pub(crate) fn are_near(core: usize, other: usize) -> bool {
 }
 
 /// The number of cores, if it matters on which CPU a shard is loaded.
-pub fn cores_on_numa_host() -> Option<usize> {
+pub(crate) fn cores_on_numa_host() -> Option<usize> {
     INSTALLED.get().filter(|it| it.has_several_nodes()).map(|it| it.cores.len())
 }
 
 /// Moves the calling thread to a core's NUMA node, to load that core's shards.
-pub fn move_near(core: usize) {
+pub(crate) fn move_near(core: usize) {
     if let Some(placement) = placement_of(core).filter(|it| it.has_several_nodes()) {
         let cpus = [&placement.cores, &placement.spare].map(|cpus| placement.near(core, cpus));
         let _ = restrict_thread(&cpus.concat());

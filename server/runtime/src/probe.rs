@@ -66,7 +66,7 @@ const OPERATIONS: &[(u8, &str, &str)] = &[
 ];
 
 /// Why `io_uring_setup` failed.
-pub fn explain_setup(error: io::Error) -> RuntimeError {
+pub(crate) fn explain_setup(error: io::Error) -> RuntimeError {
     explain(error, || std::fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok())
 }
 

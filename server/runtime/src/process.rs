@@ -89,7 +89,7 @@ pub fn limit_bytes() -> Option<u64> {
 }
 
 /// Seconds of processor time: user, system.
-pub fn cpu_seconds() -> (f64, f64) {
+pub(crate) fn cpu_seconds() -> (f64, f64) {
     // SAFETY: an all-zero rusage is valid, and getrusage fills it.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
@@ -140,7 +140,7 @@ fn machine_bytes() -> u64 {
 }
 
 /// The allocator's own report.
-pub fn allocator_report() -> String {
+pub(crate) fn allocator_report() -> String {
     unsafe extern "C" fn append(text: *const c_char, report: *mut c_void) {
         // SAFETY: the allocator passes a text that ends with 0, and the pointer that it was given,
         // to a String that lives through the call and that nobody else uses.

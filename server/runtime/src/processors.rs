@@ -26,7 +26,7 @@ pub fn pin_thread(processor: usize) -> io::Result<()> {
 }
 
 /// Lets the calling thread run wherever the process's first thread may.
-pub fn unpin_thread() -> io::Result<()> {
+pub(crate) fn unpin_thread() -> io::Result<()> {
     restrict_thread(&[])
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn restrict_thread(processors: &[usize]) -> io::Result<()> {
 pub(crate) struct CpuClock(libc::clockid_t);
 
 impl CpuClock {
-    pub fn of_this_thread() -> Option<CpuClock> {
+    pub(crate) fn of_this_thread() -> Option<CpuClock> {
         let mut clock = 0;
         // SAFETY: the calling thread exists, and the call writes only to `clock`.
         let result = unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &mut clock) };
@@ -51,7 +51,7 @@ impl CpuClock {
     }
 
     /// `None` once the thread has ended.
-    pub fn read_ns(self) -> Option<u64> {
+    pub(crate) fn read_ns(self) -> Option<u64> {
         let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
         // SAFETY: the call writes only to `time`, and refuses a clock that no longer exists.
         let result = unsafe { libc::clock_gettime(self.0, &mut time) };

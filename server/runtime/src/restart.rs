@@ -36,7 +36,7 @@ impl Default for Restart {
 }
 
 impl Restart {
-    pub fn note_setting(&self, name: &str, value: &[u8]) {
+    pub(crate) fn note_setting(&self, name: &str, value: &[u8]) {
         let mut settings = lock(&self.settings);
         settings.retain(|(existing, _)| existing != name);
         settings.push((name.into(), value.into()));

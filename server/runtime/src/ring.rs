@@ -68,7 +68,7 @@ impl Ring {
 
     /// # Safety
     /// The entries are page-aligned, `count` of them, and freed after this ring.
-    pub unsafe fn register_receive_buffers(
+    pub(crate) unsafe fn register_receive_buffers(
         &self,
         entries: *mut BufRingEntry,
         count: u16,
@@ -81,7 +81,7 @@ impl Ring {
     }
 
     /// Registers write buffers, identified by their index.
-    pub fn register_log_buffers(&self, buffers: &[&[u8]]) -> Result<(), RuntimeError> {
+    pub(crate) fn register_log_buffers(&self, buffers: &[&[u8]]) -> Result<(), RuntimeError> {
         match self {
             Ring::Uring(ring) if !buffers.is_empty() => ring.register_log_buffers(buffers),
             _ => Ok(()),
@@ -89,12 +89,20 @@ impl Ring {
     }
 
     /// Accepts until it fails.
-    pub fn push_accept(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_accept(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         of_either!(self, ring => ring.push_accept(fd, token))
     }
 
     /// Receives until that fails or the other side ends.
-    pub fn push_receive(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_receive(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         of_either!(self, ring => ring.push_receive(fd, token))
     }
 
@@ -103,7 +111,7 @@ impl Ring {
     /// # Safety
     /// The bytes stay in place, unchanged, until this has completed; of a quick send, until
     /// everything pushed was submitted.
-    pub unsafe fn push_send(
+    pub(crate) unsafe fn push_send(
         &mut self,
         fd: BorrowedFd<'_>,
         bytes: &[u8],
@@ -119,7 +127,7 @@ impl Ring {
     ///
     /// # Safety
     /// The target stays in place, unchanged, until both have completed.
-    pub unsafe fn push_connect(
+    pub(crate) unsafe fn push_connect(
         &mut self,
         fd: BorrowedFd<'_>,
         target: &Target,
@@ -133,18 +141,30 @@ impl Ring {
     /// # Safety
     /// What the call points at stays in place, unchanged, until it has completed or this ring was
     /// dropped.
-    pub unsafe fn push_file(&mut self, call: FileCall, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) unsafe fn push_file(
+        &mut self,
+        call: FileCall,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         // SAFETY: the caller's promise.
         of_either!(self, ring => unsafe { ring.push_file(call, token) })
     }
 
     /// Completes once an eventfd was written to.
-    pub fn push_event(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_event(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         of_either!(self, ring => ring.push_event(fd, token))
     }
 
     /// Cancels an operation on a socket or an eventfd; its own completion then says how it ended.
-    pub fn push_cancel(&mut self, fd: BorrowedFd<'_>, target: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_cancel(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        target: Token,
+    ) -> Result<(), RuntimeError> {
         match self {
             Ring::Uring(ring) => ring.push_cancel(target),
             Ring::Epoll(ring) => {
@@ -155,7 +175,7 @@ impl Ring {
     }
 
     /// Wakes the sleeping core that owns `bell`. On failure, `token` completes.
-    pub fn push_wake(&mut self, bell: &Bell, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_wake(&mut self, bell: &Bell, token: Token) -> Result<(), RuntimeError> {
         match self {
             Ring::Uring(ring) => ring.push_wake(bell, token),
             Ring::Epoll(_) => {
@@ -187,12 +207,12 @@ impl Ring {
         of_either!(self, ring => ring.collect(into, max));
     }
 
-    pub fn has_completions(&mut self) -> bool {
+    pub(crate) fn has_completions(&mut self) -> bool {
         of_either!(self, ring => ring.has_completions())
     }
 
     /// Everything pushed was submitted, and every completion so far collected.
-    pub fn is_settled(&mut self) -> bool {
+    pub(crate) fn is_settled(&mut self) -> bool {
         match self {
             Ring::Uring(ring) => ring.is_settled(),
             // Epoll submits on push.

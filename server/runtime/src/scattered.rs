@@ -10,25 +10,25 @@ use engine::shared::Spliced;
 use super::limits::SEND_AREAS_MAX;
 
 /// Must not move while the send is in flight.
-pub struct Scattered {
+pub(crate) struct Scattered {
     pub bytes: Spliced,
     iovecs: Vec<libc::iovec>,
     header: libc::msghdr,
 }
 
 impl Scattered {
-    pub fn new(bytes: Spliced) -> Box<Scattered> {
+    pub(crate) fn new(bytes: Spliced) -> Box<Scattered> {
         // SAFETY: all its fields are numbers or pointers, for which zero is a value.
         Box::new(Scattered { bytes, iovecs: Vec::new(), header: unsafe { std::mem::zeroed() } })
     }
 
     /// Whether one message can name all its parts.
-    pub fn fits_a_message(&self) -> bool {
+    pub(crate) fn fits_a_message(&self) -> bool {
         self.bytes.parts().nth(SEND_AREAS_MAX).is_none()
     }
 
     /// The message for this range, or for its first parts.
-    pub fn message(&mut self, range: Range<usize>) -> &libc::msghdr {
+    pub(crate) fn message(&mut self, range: Range<usize>) -> &libc::msghdr {
         let to_iovec = |part: &[u8]| libc::iovec {
             iov_base: part.as_ptr().cast_mut().cast(),
             iov_len: part.len(),

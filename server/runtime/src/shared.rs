@@ -22,7 +22,7 @@ pub struct Shared {
 
 impl Shared {
     /// Wakes every core.
-    pub fn ring_all(&self) {
+    pub(crate) fn ring_all(&self) {
         self.bells.iter().for_each(Bell::ring_event);
     }
 }

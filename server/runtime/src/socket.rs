@@ -80,7 +80,7 @@ pub fn listen_early(
 }
 
 /// Listeners for `cores` cores.
-pub fn listen_all(
+pub(crate) fn listen_all(
     config: &Config,
     cores: usize,
 ) -> Result<(Vec<CoreListeners>, Addresses), RuntimeError> {
@@ -131,7 +131,7 @@ pub fn listen_all(
 }
 
 /// Fails if any socket has this address.
-pub fn try_port_for_nodes(address: SocketAddr) -> Result<(), Errno> {
+pub(crate) fn try_port_for_nodes(address: SocketAddr) -> Result<(), Errno> {
     bind_one(address, true, Port::Peer, 0).map(drop)
 }
 
@@ -144,7 +144,7 @@ pub fn listen_to_nodes(address: SocketAddr) -> Result<OwnedFd, Errno> {
 
 /// Creates a socket for connecting to a peer. Binds it to a suitable address of `local`, if any,
 /// because peers know this node by those.
-pub fn to_peer(address: SocketAddr, local: &[SocketAddr]) -> Result<OwnedFd, Errno> {
+pub(crate) fn to_peer(address: SocketAddr, local: &[SocketAddr]) -> Result<OwnedFd, Errno> {
     let fd = stream_socket(address)?;
     set_options(&fd, Port::Peer, 0)?;
     let can_reach_peer = |local: &&SocketAddr| {
@@ -218,7 +218,7 @@ fn set_options(fd: &OwnedFd, port: Port, keepalive_s: u32) -> Result<(), Errno> 
 }
 
 /// On a listener, applies to future connections. 0 disables probes.
-pub fn set_keepalive_of_clients(fd: &OwnedFd, seconds: u32) -> Result<(), Errno> {
+pub(crate) fn set_keepalive_of_clients(fd: &OwnedFd, seconds: u32) -> Result<(), Errno> {
     match seconds {
         _ if sockopt::socket_domain(fd)? == AddressFamily::UNIX => Ok(()),
         0 => sockopt::set_socket_keepalive(fd, false),
@@ -258,7 +258,7 @@ pub enum AcceptFailure {
     Fatal,
 }
 
-pub fn judge_accept(errno: i32) -> AcceptFailure {
+pub(crate) fn judge_accept(errno: i32) -> AcceptFailure {
     match errno {
         libc::ECONNABORTED
         | libc::EINTR

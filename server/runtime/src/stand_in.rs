@@ -87,7 +87,7 @@ pub(crate) struct StandIns {
 }
 
 impl<M: Machine> CoreState<M> {
-    pub fn new(core: CoreId, machine: M, mesh: Mesh<M::Message>) -> Self {
+    pub(crate) fn new(core: CoreId, machine: M, mesh: Mesh<M::Message>) -> Self {
         CoreState {
             machine,
             mesh,
@@ -102,7 +102,7 @@ impl<M: Machine> CoreState<M> {
 
     /// Returns false if the owner should first confirm its sends in one more turn.
     #[inline]
-    pub fn prepare_sleep(&mut self, has_unconfirmed_sends: bool) -> bool {
+    pub(crate) fn prepare_sleep(&mut self, has_unconfirmed_sends: bool) -> bool {
         if has_unconfirmed_sends && self.confirmed_sleeps_left > 0 {
             self.confirmed_sleeps_left -= 1;
             return false;
@@ -112,7 +112,7 @@ impl<M: Machine> CoreState<M> {
         true
     }
 
-    pub fn move_to_thread(&mut self, thread: CoreId) {
+    pub(crate) fn move_to_thread(&mut self, thread: CoreId) {
         if std::mem::replace(&mut self.last_thread, thread) != thread {
             self.machine.on_thread_changed(thread.0);
         }
@@ -162,7 +162,11 @@ impl Seat {
     /// Lets other threads use `state` until `sleep` returns. Then waits for the one that does. Only
     /// the seat's own core may call this.
     #[inline]
-    pub fn lend<T>(&self, state: &mut (dyn Sleeper + Send + '_), sleep: impl FnOnce() -> T) -> T {
+    pub(crate) fn lend<T>(
+        &self,
+        state: &mut (dyn Sleeper + Send + '_),
+        sleep: impl FnOnce() -> T,
+    ) -> T {
         struct Reclaim<'a>(&'a Seat);
         impl Drop for Reclaim<'_> {
             #[inline]
@@ -208,7 +212,13 @@ impl Seat {
 impl StandIns {
     /// Called for each message of a turn, before it is sent.
     #[inline]
-    pub fn on_send<M: Machine>(&mut self, shared: &Shared, from: &M, to: u16, sent: &M::Message) {
+    pub(crate) fn on_send<M: Machine>(
+        &mut self,
+        shared: &Shared,
+        from: &M,
+        to: u16,
+        sent: &M::Message,
+    ) {
         if shared.bells[usize::from(to)].is_sleeping() && from.is_light(sent) {
             self.light_receivers.push(to.into());
         }
@@ -216,7 +226,7 @@ impl StandIns {
 
     /// Publishes a turn's messages, and decides for each sleeping receiver whether it is woken.
     #[inline]
-    pub fn publish<T>(&mut self, shared: &Shared, mesh: &mut Mesh<T>) {
+    pub(crate) fn publish<T>(&mut self, shared: &Shared, mesh: &mut Mesh<T>) {
         // Many turns are done sooner in parallel, even after a wake-up.
         let stands_in = self.light_receivers.len() <= STAND_IN_CORES_MAX;
         for to in mesh.publish().filter(|to| shared.bells[*to].take_sleeper()) {
@@ -229,12 +239,18 @@ impl StandIns {
     }
 
     #[inline]
-    pub fn has_candidates(&self) -> bool {
+    pub(crate) fn has_candidates(&self) -> bool {
         !self.candidates.is_empty()
     }
 
     /// Runs the next candidate's turn. The time for all of them counts from `began_ns`.
-    pub fn run_next(&mut self, shared: &Shared, seats: &[Seat], thread: CoreId, began_ns: u64) {
+    pub(crate) fn run_next(
+        &mut self,
+        shared: &Shared,
+        seats: &[Seat],
+        thread: CoreId,
+        began_ns: u64,
+    ) {
         let Some(core) = self.candidates.pop_front() else { return };
         let bell = &shared.bells[core];
         // Keys must not be allocated on another NUMA node than that of their owner.
@@ -261,7 +277,11 @@ impl StandIns {
 
     /// Queues the wake-ups that are due. Returns whether there were any.
     #[inline]
-    pub fn push_wakes(&mut self, shared: &Shared, ring: &mut Ring) -> Result<bool, RuntimeError> {
+    pub(crate) fn push_wakes(
+        &mut self,
+        shared: &Shared,
+        ring: &mut Ring,
+    ) -> Result<bool, RuntimeError> {
         let has_wakes = !self.to_wake.is_empty();
         for to in self.to_wake.drain(..) {
             ring.push_wake(&shared.bells[to], Token::new(Kind::Wake, 0, to as u32))?;

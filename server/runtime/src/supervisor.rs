@@ -24,7 +24,7 @@ pub fn tell_waiting(why: &str) {
     warn_on_error(notify(&format!("READY=1\nSTATUS={why}")));
 }
 
-pub fn tell_stopping() {
+pub(crate) fn tell_stopping() {
     warn_on_error(notify("STOPPING=1"));
 }
 

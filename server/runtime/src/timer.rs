@@ -6,19 +6,19 @@ use rustix::time::{ClockId, clock_gettime};
 const NS_PER_S: u64 = 1_000_000_000;
 
 /// Reads both clocks.
-pub fn read_clocks() -> Now {
+pub(crate) fn read_clocks() -> Now {
     let wall = clock_gettime(ClockId::Realtime);
     let unix_us = wall.tv_sec * 1_000_000 + wall.tv_nsec / 1_000;
     Now { unix_ms: unix_us / 1_000, unix_us, mono_ns: monotonic_ns() }
 }
 
 /// Includes time in system suspend, so that leases expire during it.
-pub fn monotonic_ns() -> u64 {
+pub(crate) fn monotonic_ns() -> u64 {
     nanoseconds(ClockId::Boottime)
 }
 
 /// The calling thread's CPU time; a system call, unlike the others.
-pub fn thread_cpu_ns() -> u64 {
+pub(crate) fn thread_cpu_ns() -> u64 {
     nanoseconds(ClockId::ThreadCPUTime)
 }
 
@@ -39,7 +39,7 @@ pub enum Wait {
 
 /// The wait up to the earlier of two deadlines.
 #[inline]
-pub fn wait_until(now_ns: u64, deadline_ns: Option<u64>, other_ns: Option<u64>) -> Wait {
+pub(crate) fn wait_until(now_ns: u64, deadline_ns: Option<u64>, other_ns: Option<u64>) -> Wait {
     let earliest = match (deadline_ns, other_ns) {
         (Some(a), Some(b)) => Some(a.min(b)),
         (a, b) => a.or(b),

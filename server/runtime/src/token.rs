@@ -40,7 +40,7 @@ pub struct Token {
     pub index: u32,
 }
 
-pub const GENERATION_MASK: u32 = (1 << 24) - 1;
+pub(crate) const GENERATION_MASK: u32 = (1 << 24) - 1;
 
 impl Token {
     pub fn new(kind: Kind, generation: u32, index: u32) -> Self {
@@ -108,21 +108,21 @@ impl Completion {
 }
 
 /// Where to connect to, and how long that may take.
-pub struct Target {
+pub(crate) struct Target {
     address: SocketAddrAny,
     pub limit: Timespec,
     pub limit_ns: u64,
 }
 
 impl Target {
-    pub fn new(address: SocketAddr, limit_ns: u64) -> Target {
+    pub(crate) fn new(address: SocketAddr, limit_ns: u64) -> Target {
         let (s, ns) = (limit_ns / 1_000_000_000, (limit_ns % 1_000_000_000) as u32);
         let limit = Timespec::new().sec(s).nsec(ns);
         Target { address: address.as_any(), limit, limit_ns }
     }
 
     /// The address arguments for `connect`.
-    pub fn address(&self) -> (*const libc::sockaddr, libc::socklen_t) {
+    pub(crate) fn address(&self) -> (*const libc::sockaddr, libc::socklen_t) {
         (self.address.as_ptr().cast(), self.address.addr_len() as libc::socklen_t)
     }
 }

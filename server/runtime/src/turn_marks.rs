@@ -19,19 +19,19 @@ pub(crate) struct TurnMark {
 
 impl TurnMark {
     /// Called once, on the core's thread.
-    pub fn attach_thread(&self) {
+    pub(crate) fn attach_thread(&self) {
         if let Some(clock) = CpuClock::of_this_thread() {
             self.clock.get_or_init(|| clock);
         }
     }
 
     #[inline]
-    pub fn begin(&self, now_ns: u64) {
+    pub(crate) fn begin(&self, now_ns: u64) {
         self.began_ns.store(now_ns, Ordering::Relaxed);
     }
 
     #[inline]
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.began_ns.store(0, Ordering::Relaxed);
     }
 

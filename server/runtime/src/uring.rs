@@ -111,7 +111,7 @@ impl Uring {
 
     /// # Safety
     /// The entries are page-aligned, `count` of them, and freed after this ring.
-    pub unsafe fn register_receive_buffers(
+    pub(crate) unsafe fn register_receive_buffers(
         &self,
         entries: *mut BufRingEntry,
         count: u16,
@@ -130,7 +130,7 @@ impl Uring {
     }
 
     /// Registers write buffers, identified by their index.
-    pub fn register_log_buffers(&self, buffers: &[&[u8]]) -> Result<(), RuntimeError> {
+    pub(crate) fn register_log_buffers(&self, buffers: &[&[u8]]) -> Result<(), RuntimeError> {
         let iovecs = buffers.iter().map(|bytes| libc::iovec {
             iov_base: bytes.as_ptr().cast_mut().cast(),
             iov_len: bytes.len(),
@@ -141,20 +141,28 @@ impl Uring {
             .map_err(|error| RuntimeError::Ring { what: "registering log buffers", error })
     }
 
-    pub fn push_accept(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_accept(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         let accept = opcode::AcceptMulti::new(types::Fd(fd.as_raw_fd())).flags(libc::SOCK_CLOEXEC);
         // SAFETY: the entry holds no pointer.
         unsafe { self.push(accept.build().user_data(token.pack())) }
     }
 
-    pub fn push_receive(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_receive(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         let receive = opcode::RecvMulti::new(types::Fd(fd.as_raw_fd()), BUFFER_GROUP);
         // SAFETY: the entry holds no pointer: the kernel picks a registered buffer.
         unsafe { self.push(receive.build().user_data(token.pack())) }
     }
 
     /// As [`Uring::push_receive`], for one buffer.
-    pub fn push_single_receive(
+    pub(crate) fn push_single_receive(
         &mut self,
         fd: BorrowedFd<'_>,
         token: Token,
@@ -170,7 +178,7 @@ impl Uring {
     ///
     /// # Safety
     /// As [`Uring::push`], for the buffer.
-    pub unsafe fn push_fill(
+    pub(crate) unsafe fn push_fill(
         &mut self,
         fd: BorrowedFd<'_>,
         buffer: &mut [MaybeUninit<u8>],
@@ -186,7 +194,7 @@ impl Uring {
 
     /// # Safety
     /// As [`Uring::push`], for the message and its parts.
-    pub unsafe fn push_message(
+    pub(crate) unsafe fn push_message(
         &mut self,
         fd: BorrowedFd<'_>,
         message: &libc::msghdr,
@@ -201,7 +209,7 @@ impl Uring {
 
     /// # Safety
     /// As [`Uring::push`], for the bytes.
-    pub unsafe fn push_send(
+    pub(crate) unsafe fn push_send(
         &mut self,
         fd: BorrowedFd<'_>,
         bytes: &[u8],
@@ -217,7 +225,7 @@ impl Uring {
 
     /// # Safety
     /// As [`Uring::push`], for the target and both completions.
-    pub unsafe fn push_connect(
+    pub(crate) unsafe fn push_connect(
         &mut self,
         fd: BorrowedFd<'_>,
         target: &Target,
@@ -238,19 +246,27 @@ impl Uring {
 
     /// # Safety
     /// As [`Uring::push`], for what the call points at.
-    pub unsafe fn push_file(&mut self, call: FileCall, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) unsafe fn push_file(
+        &mut self,
+        call: FileCall,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         // SAFETY: the caller's promise.
         unsafe { self.push(call.entry().user_data(token.pack())) }
     }
 
-    pub fn push_event(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_event(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        token: Token,
+    ) -> Result<(), RuntimeError> {
         let count = (&raw mut *self.event_count).cast();
         let read = opcode::Read::new(types::Fd(fd.as_raw_fd()), count, 8).build();
         // SAFETY: the counter is on the heap, read by no one, and freed after the ring.
         unsafe { self.push(read.user_data(token.pack())) }
     }
 
-    pub fn push_cancel(&mut self, target: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_cancel(&mut self, target: Token) -> Result<(), RuntimeError> {
         let cancel = Token::new(Kind::Cancel, 0, target.index);
         let entry = opcode::AsyncCancel::new(target.pack()).build().user_data(cancel.pack());
         // SAFETY: a cancellation refers to no memory.
@@ -258,7 +274,7 @@ impl Uring {
     }
 
     /// Puts a completion with `token` into the bell's ring, waking its core.
-    pub fn push_wake(&mut self, bell: &Bell, token: Token) -> Result<(), RuntimeError> {
+    pub(crate) fn push_wake(&mut self, bell: &Bell, token: Token) -> Result<(), RuntimeError> {
         let entry = opcode::MsgRingData::new(types::Fd(bell.ring()), 0, token.pack(), None)
             .build()
             .flags(squeue::Flags::SKIP_SUCCESS)
@@ -287,12 +303,12 @@ impl Uring {
         }
     }
 
-    pub fn has_completions(&mut self) -> bool {
+    pub(crate) fn has_completions(&mut self) -> bool {
         !self.ring.completion().is_empty()
     }
 
     /// Everything pushed has been taken by the kernel, and every completion so far collected.
-    pub fn is_settled(&mut self) -> bool {
+    pub(crate) fn is_settled(&mut self) -> bool {
         if !self.overflow.is_empty() {
             return false;
         }

@@ -42,7 +42,7 @@ impl Bell {
         })
     }
 
-    pub fn set_ring(&self, fd: RawFd) {
+    pub(crate) fn set_ring(&self, fd: RawFd) {
         self.ring_fd.store(fd, Ordering::Release);
     }
 
@@ -51,12 +51,12 @@ impl Bell {
     }
 
     /// The owner is about to sleep. It must look for work once more after this.
-    pub fn set_sleeping(&self) {
+    pub(crate) fn set_sleeping(&self) {
         self.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    pub fn set_awake(&self) {
+    pub(crate) fn set_awake(&self) {
         self.sleeping.store(false, Ordering::Relaxed);
     }
 
@@ -67,7 +67,7 @@ impl Bell {
     }
 
     /// Call after publishing work. Returns whether the caller must wake the owner.
-    pub fn take_sleeper(&self) -> bool {
+    pub(crate) fn take_sleeper(&self) -> bool {
         fence(Ordering::SeqCst);
         self.sleeping.load(Ordering::Relaxed) && self.sleeping.swap(false, Ordering::AcqRel)
     }
@@ -86,12 +86,12 @@ impl Bell {
     }
 
     /// Drains the messages queued by `post`.
-    pub fn take_letters(&self) -> Vec<Box<dyn Any + Send>> {
+    pub(crate) fn take_letters(&self) -> Vec<Box<dyn Any + Send>> {
         std::mem::take(&mut self.messages.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Wakes the owner by a system call, asleep or not: from a thread without a ring.
-    pub fn ring_event(&self) {
+    pub(crate) fn ring_event(&self) {
         // A full counter (no EAGAIN on a blocking eventfd below 2^64) is already signalled.
         let _ = rustix::io::write(&self.event, &1u64.to_ne_bytes());
     }

@@ -52,7 +52,7 @@ impl Exchange {
         Some(Exchange { stream, state: State::Reading(Vec::new()), is_head: false, deadline })
     }
 
-    pub fn interest(&self) -> Option<PollFd<'_>> {
+    pub(crate) fn interest(&self) -> Option<PollFd<'_>> {
         match self.state {
             State::Reading(_) | State::Draining => Some(PollFd::new(&self.stream, PollFlags::IN)),
             State::Writing(..) => Some(PollFd::new(&self.stream, PollFlags::OUT)),
@@ -65,7 +65,7 @@ impl Exchange {
         if let State::Waiting(route) = self.state { Some(route) } else { None }
     }
 
-    pub fn respond(&mut self, Response { status, body }: &Response) {
+    pub(crate) fn respond(&mut self, Response { status, body }: &Response) {
         let mut text = format!(
             "HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n\
              Content-Length: {}\r\nAllow: GET, HEAD\r\nCache-Control: no-store\r\n\

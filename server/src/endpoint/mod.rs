@@ -64,7 +64,7 @@ impl Endpoint {
     }
 
     /// Connects the endpoint to the running cores, after recovery.
-    pub fn attach(&self, cores: Messenger) {
+    pub(crate) fn attach(&self, cores: Messenger) {
         self.mailbox.cores.get_or_init(|| cores);
     }
 }

@@ -20,7 +20,7 @@ const OK: &str = "200 OK";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
 /// State shared between the metrics thread and other threads.
-pub struct Mailbox {
+pub(super) struct Mailbox {
     /// Unset during recovery.
     pub cores: OnceLock<Messenger>,
     /// An eventfd that wakes the metrics thread.
@@ -28,31 +28,31 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    pub fn new() -> std::io::Result<Mailbox> {
+    pub(super) fn new() -> std::io::Result<Mailbox> {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         Ok(Mailbox { cores: OnceLock::new(), event })
     }
 
     /// Wakes the metrics thread.
-    pub fn ring(&self) {
+    pub(super) fn ring(&self) {
         // If the counter is full, the eventfd is already readable.
         let _ = rustix::io::write(&self.event, &1_u64.to_ne_bytes());
     }
 
     /// Clears a pending wakeup.
-    pub fn silence(&self) {
+    pub(crate) fn silence(&self) {
         // Fails harmlessly if no wakeup is pending.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
     }
 }
 
 /// The responses of `/healthz`, and of `/readyz` or `/syncedz`.
-pub struct Probes {
+pub(super) struct Probes {
     pub health: Response,
     pub readiness: Response,
 }
 
-pub struct Health {
+pub(super) struct Health {
     make_query: fn() -> ProbeRequest,
     round: Round,
     /// The first reason that a core gave in this round for not being ready.
@@ -60,12 +60,12 @@ pub struct Health {
 }
 
 impl Health {
-    pub fn new(mailbox: &Arc<Mailbox>, make_query: fn() -> ProbeRequest) -> Health {
+    pub(super) fn new(mailbox: &Arc<Mailbox>, make_query: fn() -> ProbeRequest) -> Health {
         Health { make_query, round: Round::new(mailbox), not_ready_reason: None }
     }
 
     /// Returns the responses once they are requested and available.
-    pub fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Probes> {
+    pub(super) fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Probes> {
         let probes = |reason: Option<&str>| Probes {
             health: Response::line(OK, "ok"),
             readiness: Response::line(reason.map_or(OK, |_| UNAVAILABLE), reason.unwrap_or("ok")),
@@ -92,18 +92,18 @@ impl Health {
     }
 }
 
-pub struct Scrape {
+pub(super) struct Scrape {
     round: Round,
     sum: Box<Snapshot>,
 }
 
 impl Scrape {
-    pub fn new(mailbox: &Arc<Mailbox>) -> Scrape {
+    pub(super) fn new(mailbox: &Arc<Mailbox>) -> Scrape {
         Scrape { round: Round::new(mailbox), sum: Box::default() }
     }
 
     /// Returns the `/metrics` response once it is requested and available.
-    pub fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Response> {
+    pub(super) fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Response> {
         let mut page = Page::default();
         while let Some(response) = self.round.receive() {
             match response {

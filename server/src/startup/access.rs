@@ -11,21 +11,21 @@ use storage::audit_log::AuditLog;
 use storage::issuers;
 
 /// Must outlive the cores.
-pub struct AccessStart {
+pub(super) struct AccessStart {
     keyring: Option<Arc<Keyring>>,
     audit: Option<AuditLog>,
 }
 
 impl AccessStart {
     /// The issuers' keys are fetched in the background during recovery.
-    pub fn load(config: &Config) -> Result<AccessStart, String> {
+    pub(super) fn load(config: &Config) -> Result<AccessStart, String> {
         let keyring = config.access.issuers_file.as_deref().map(issuers::start).transpose();
         let keyring = keyring.map_err(|why| format!("token-issuers-file: {why}"))?;
         Ok(AccessStart { keyring, audit: None })
     }
 
     /// Call after locking the data directory, which may contain the audit log.
-    pub fn open_audit_log(&mut self, config: &Config) -> Result<(), String> {
+    pub(crate) fn open_audit_log(&mut self, config: &Config) -> Result<(), String> {
         let settings = &config.access.audit;
         let started = settings.file.as_deref().map(|path| AuditLog::start(path, settings));
         self.audit = started.transpose()?;
@@ -33,12 +33,12 @@ impl AccessStart {
     }
 
     /// Gives a core's host the token issuers' keys and the audit queue.
-    pub fn attach_to_host(&self, machine: Machine) -> Machine {
+    pub(crate) fn attach_to_host(&self, machine: Machine) -> Machine {
         machine.with_access(self.keyring.clone(), self.audit.as_ref().map(|log| log.queue.clone()))
     }
 
     /// Warns of conflicting passwords, and of replicated users whose issuer this node lacks.
-    pub fn warn_of_users(&self, users: &Users) {
+    pub(crate) fn warn_of_users(&self, users: &Users) {
         if let Some(warning) = users.password_conflict() {
             tracing::warn!("{warning}");
         }

@@ -13,7 +13,7 @@ use storage::recovery::Recovered;
 /// A node learns only later whether it has a leader, or was removed.
 const SERVES: &str = "only if its cluster agrees: ask quoring-ctl ready";
 
-pub struct Banner {
+pub(super) struct Banner {
     io: Io,
     shards: usize,
     entries_recovered: u64,
@@ -23,7 +23,7 @@ pub struct Banner {
 }
 
 impl Banner {
-    pub fn new(io: Io, recovered: &Recovered) -> Banner {
+    pub(super) fn new(io: Io, recovered: &Recovered) -> Banner {
         Banner {
             io,
             shards: recovered.shards.count(),
@@ -33,7 +33,7 @@ impl Banner {
         }
     }
 
-    pub fn announce(&self, running: &Running, config: &Config, users: &Users) {
+    pub(super) fn announce(&self, running: &Running, config: &Config, users: &Users) {
         for line in security_summary(running, config, users) {
             tracing::info!(target: "quoring", "{line}");
         }

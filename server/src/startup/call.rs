@@ -13,7 +13,7 @@ use runtime::tls::{NodeTls, Session, TlsError};
 /// Timeout for each of the connect, the handshake, and the rest of the exchange.
 const STEP_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub struct Call {
+pub(super) struct Call {
     stream: TcpStream,
     session: Option<Session>,
     deadline: Instant,
@@ -23,7 +23,7 @@ pub struct Call {
 }
 
 impl Call {
-    pub fn connect(address: SocketAddr) -> Result<Call> {
+    pub(super) fn connect(address: SocketAddr) -> Result<Call> {
         let stream = TcpStream::connect_timeout(&address, STEP_TIMEOUT)?;
         stream.set_write_timeout(Some(STEP_TIMEOUT))?;
         stream.set_nodelay(true)?;
@@ -32,7 +32,7 @@ impl Call {
     }
 
     /// Runs the TLS handshake. `None` if the peer closed without replying, as older versions do.
-    pub fn secure(&mut self, tls: &NodeTls) -> Result<Option<Binding>> {
+    pub(super) fn secure(&mut self, tls: &NodeTls) -> Result<Option<Binding>> {
         let rules = tls.rules().map_err(tls_to_io_error)?;
         self.session = Some(rules.connect(self.stream.peer_addr()?).map_err(tls_to_io_error)?);
         loop {
@@ -51,7 +51,7 @@ impl Call {
     }
 
     /// Sends `bytes`, encrypted if there is a TLS session.
-    pub fn send(&mut self, bytes: &[u8]) -> Result<()> {
+    pub(super) fn send(&mut self, bytes: &[u8]) -> Result<()> {
         let Some(session) = &mut self.session else { return self.stream.write_all(bytes) };
         let mut records = Vec::new();
         session.send(bytes, &mut records);
@@ -59,7 +59,7 @@ impl Call {
     }
 
     /// Reads exactly `N` bytes.
-    pub fn read_next<const N: usize>(&mut self) -> Result<[u8; N]> {
+    pub(crate) fn read_next<const N: usize>(&mut self) -> Result<[u8; N]> {
         loop {
             match take(&mut self.received) {
                 Some(bytes) => return Ok(bytes),
@@ -69,7 +69,7 @@ impl Call {
     }
 
     /// Reads until the peer closes or `ANSWER_BYTES_MAX` is reached. A timeout is an error.
-    pub fn read_rest(mut self) -> Result<Vec<u8>> {
+    pub(crate) fn read_rest(mut self) -> Result<Vec<u8>> {
         while self.received.len() < ANSWER_BYTES_MAX {
             match self.receive() {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => break,

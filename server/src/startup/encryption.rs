@@ -7,7 +7,7 @@ use runtime::secrets::{forbid_core_dumps, plain_swap_areas};
 use storage::keys::{open, tend};
 
 /// Disables core dumps and warns of plaintext swap. Call before loading any key or value.
-pub fn protect_memory(config: &Config) -> Result<(), StartError> {
+pub(crate) fn protect_memory(config: &Config) -> Result<(), StartError> {
     if config.encryption.key.is_none() {
         return match config.encryption.previous_key {
             Some(_) => Err("--encryption-previous-key needs --encryption-key".into()),
@@ -25,7 +25,10 @@ pub fn protect_memory(config: &Config) -> Result<(), StartError> {
 }
 
 /// Gives `config` the data keys, and the cluster's keys that they protect.
-pub fn unlock_directory(config: &mut Config, identity: &mut Identity) -> Result<(), StartError> {
+pub(crate) fn unlock_directory(
+    config: &mut Config,
+    identity: &mut Identity,
+) -> Result<(), StartError> {
     let keyring = open(&config.dir, identity, &config.encryption)?;
     if identity.encrypted_keys.is_some() {
         // A conversion may have encrypted them anew.
@@ -38,7 +41,7 @@ pub fn unlock_directory(config: &mut Config, identity: &mut Identity) -> Result<
 }
 
 /// Spawns the key rotation thread, which runs until the process exits.
-pub fn start_key_rotation(config: &Config) -> Result<(), StartError> {
+pub(crate) fn start_key_rotation(config: &Config) -> Result<(), StartError> {
     if config.encryption.keyring.is_on() {
         let (directory, settings) = (config.dir.clone(), config.encryption.clone());
         let thread = std::thread::Builder::new().name("keys".into());
@@ -48,7 +51,7 @@ pub fn start_key_rotation(config: &Config) -> Result<(), StartError> {
 }
 
 /// Describes encryption at rest for the startup banner.
-pub fn protection(config: &Config) -> String {
+pub(super) fn protection(config: &Config) -> String {
     match &config.encryption.key {
         _ if config.durability == Durability::None => "nothing is stored".into(),
         Some(key) => format!("encrypted, with the key {key}"),

@@ -29,7 +29,7 @@ type Names = Vec<(NodeId, String)>;
 type Addresses = Vec<(NodeId, SocketAddr)>;
 
 /// For a new node, blocks until the cluster id is known and stores it in `config`.
-pub fn settle_cluster(
+pub(crate) fn settle_cluster(
     config: &mut Config,
     clients: &mut Reception,
     tls: Option<&Arc<NodeTls>>,

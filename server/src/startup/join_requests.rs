@@ -20,21 +20,21 @@ use super::call::Call;
 use super::peer_sessions::PeerSession;
 
 /// Intervals between rounds of requests to peers, and between polls of incoming connections.
-pub const ASK_PERIOD: Duration = Duration::from_millis(300);
-pub const LOOK_PERIOD: Duration = Duration::from_millis(20);
+pub(crate) const ASK_PERIOD: Duration = Duration::from_millis(300);
+pub(crate) const LOOK_PERIOD: Duration = Duration::from_millis(20);
 
-pub const OTHER_TOKEN: &str = RefusalKind::OtherToken.text();
+pub(crate) const OTHER_TOKEN: &str = RefusalKind::OtherToken.text();
 
 /// The cluster that a queried peer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerCluster {
+pub(crate) struct PeerCluster {
     pub cluster: u128,
     /// Derived from the token. `None` if the cluster id is a hash of the token.
     pub key: Option<Key>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum AskError {
+pub(crate) enum AskError {
     /// The peer is unreachable.
     Unreached(String),
     /// The peer is reachable but gave no usable answer.
@@ -42,7 +42,7 @@ pub enum AskError {
 }
 
 impl AskError {
-    pub fn why(self) -> String {
+    pub(crate) fn why(self) -> String {
         match self {
             AskError::Unreached(why) | AskError::Refused(why) => why,
         }
@@ -50,7 +50,7 @@ impl AskError {
 }
 
 /// The reply to a join request.
-pub enum Reply {
+pub(crate) enum Reply {
     Wait(String),
     /// Like `Wait`, from a member of an existing cluster.
     WaitForCluster(String),
@@ -60,7 +60,7 @@ pub enum Reply {
 }
 
 /// Asks the peer at `name` for its cluster. `None` if the peer has no cluster yet.
-pub fn ask_cluster(
+pub(crate) fn ask_cluster(
     name: &str,
     token: &Token,
     tls: Option<&NodeTls>,
@@ -73,16 +73,6 @@ pub fn ask_cluster(
         }
         _ => None,
     })
-}
-
-/// Asks to join the cluster of the peer at `name`.
-pub fn ask(
-    name: &str,
-    token: &Token,
-    tls: Option<&NodeTls>,
-    request: &JoinRequest,
-) -> Result<Reply, AskError> {
-    ask_encoded(name, token, tls, &request.encode())
 }
 
 pub(super) fn ask_encoded(
@@ -187,7 +177,7 @@ fn connect(name: &str) -> std::io::Result<(SocketAddr, Call)> {
 }
 
 /// The request received on an incoming connection.
-pub enum IncomingRequest {
+pub(crate) enum IncomingRequest {
     /// The request is incomplete.
     More,
     /// An authenticated join request.
@@ -200,13 +190,13 @@ pub enum IncomingRequest {
 
 /// Processes the bytes received so far from a peer. After a complete request, the caller sends the
 /// answer.
-pub fn hear(session: &mut PeerSession, token: &Token) -> std::io::Result<IncomingRequest> {
+pub(crate) fn hear(session: &mut PeerSession, token: &Token) -> std::io::Result<IncomingRequest> {
     read_request_as(session, token, |_| false)
 }
 
 /// Like `hear`. If `should_answer` accepts the peer's greeting, replies with the node id that the
 /// peer dialed, so that the peer goes on to prove that it has the token.
-pub fn read_request_as(
+pub(crate) fn read_request_as(
     session: &mut PeerSession,
     token: &Token,
     should_answer: impl Fn(&Greeting) -> bool,

@@ -81,7 +81,7 @@ struct Joining<'a> {
 }
 
 /// Blocks until the data directory, already locked, has the identity of a cluster member.
-pub fn await_cluster(
+pub(crate) fn await_cluster(
     config: &Config,
     join: &Join,
     clients: &mut Reception,

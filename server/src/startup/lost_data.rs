@@ -20,14 +20,14 @@ const FIRST_ANSWER_WAIT: Duration = Duration::from_secs(5);
 type Answer = (Mutex<Option<Result<bool, String>>>, Condvar);
 
 /// Looks into the configured archive, on a thread of its own, since a request may hang.
-pub struct ArchiveCheck {
+pub(super) struct ArchiveCheck {
     location: String,
     has_data: Arc<Answer>,
 }
 
 impl ArchiveCheck {
     /// The thread ends soon after the result is dropped.
-    pub fn start(config: &Config) -> std::io::Result<ArchiveCheck> {
+    pub(super) fn start(config: &Config) -> std::io::Result<ArchiveCheck> {
         let settings = config.archive.clone();
         let first = (!settings.is_on()).then_some(Ok(false));
         let answer = Arc::new((Mutex::new(first), Condvar::new()));
@@ -47,12 +47,12 @@ impl ArchiveCheck {
     }
 
     /// The advice for the operator, if the archive is known to hold a database. It does not block.
-    pub fn lost_database(&self) -> Option<String> {
+    pub(crate) fn lost_database(&self) -> Option<String> {
         (self.answer(Duration::ZERO) == Ok(true)).then(|| self.recovery_advice())
     }
 
     /// Fails unless the archive is known to be unused.
-    pub fn allow_forming(&self) -> Result<(), String> {
+    pub(crate) fn allow_forming(&self) -> Result<(), String> {
         match self.answer(FIRST_ANSWER_WAIT) {
             Ok(false) => Ok(()),
             Ok(true) => Err(self.recovery_advice()),
@@ -85,7 +85,7 @@ impl ArchiveCheck {
 
 /// Refuses to invent an empty database while a standalone server's volume is missing. A server that
 /// awaits a restore, or that is filled by its primary, may begin empty.
-pub fn check_volume(config: &Config) -> Result<(), StartError> {
+pub(crate) fn check_volume(config: &Config) -> Result<(), StartError> {
     let is_filled = config.awaits_restore || !config.archive.standby.location.is_empty();
     match Marker::of(config).filter(|_| config.cluster.is_none() && !is_filled) {
         Some(marker) => Ok(marker.check_standalone()?),
@@ -94,7 +94,7 @@ pub fn check_volume(config: &Config) -> Result<(), StartError> {
 }
 
 /// Refuses the first start of a standalone server whose archive is known to hold a database.
-pub fn check_standalone(config: &Config) -> Result<(), StartError> {
+pub(crate) fn check_standalone(config: &Config) -> Result<(), StartError> {
     if config.cluster.is_some() || Identity::exists(&config.dir) {
         return Ok(());
     }
@@ -105,12 +105,12 @@ pub fn check_standalone(config: &Config) -> Result<(), StartError> {
     }
 }
 
-pub fn is_restore_awaited(directory: &Path) -> bool {
+pub(crate) fn is_restore_awaited(directory: &Path) -> bool {
     directory.join(AWAITS_RESTORE_FILE).exists()
 }
 
 /// Records durably whether the cluster that this node is about to found begins incomplete.
-pub fn set_restore_awaited(directory: &Path, is_awaited: bool) -> std::io::Result<()> {
+pub(crate) fn set_restore_awaited(directory: &Path, is_awaited: bool) -> std::io::Result<()> {
     let path = directory.join(AWAITS_RESTORE_FILE);
     match (path.exists(), is_awaited) {
         (false, true) => std::fs::File::create(path)?.sync_all()?,

@@ -9,7 +9,7 @@ use base::config::cluster::has_family;
 
 /// The host from `--advertise`, or else the first bind address, with the peer port.
 #[derive(Clone)]
-pub struct OwnAddress {
+pub(crate) struct OwnAddress {
     pub name: String,
     pub port: u16,
 }
@@ -17,7 +17,8 @@ pub struct OwnAddress {
 impl OwnAddress {
     /// Resolves the name. If that gives a loopback address and `peers` has a remote peer, returns
     /// the source address of the route to that peer.
-    pub fn look_up(&self, peers: &[String]) -> Result<SocketAddr> {
+    #[cfg(test)]
+    pub(crate) fn look_up(&self, peers: &[String]) -> Result<SocketAddr> {
         self.look_up_for(&[], peers)
     }
 
@@ -53,7 +54,7 @@ fn choose(
 }
 
 /// This node's address according to the current flags, if they give one.
-pub fn of_node(config: &Config) -> Option<SocketAddr> {
+pub(crate) fn of_node(config: &Config) -> Option<SocketAddr> {
     let cluster = config.cluster.as_ref()?;
     let Some(join) = &config.join else { return cluster.told_address(cluster.node) };
     let name = join.advertise.clone().or_else(|| config.bind.first().map(IpAddr::to_string))?;
@@ -63,12 +64,12 @@ pub fn of_node(config: &Config) -> Option<SocketAddr> {
 }
 
 /// Resolves `host:port`. Empty if the lookup fails.
-pub fn found(name: &str) -> Vec<SocketAddr> {
+pub(crate) fn found(name: &str) -> Vec<SocketAddr> {
     name.to_socket_addrs().map(Vec::from_iter).unwrap_or_default()
 }
 
 /// Whether the `resolved` addresses refer to the server at `local`.
-pub fn is_own(local: SocketAddr, resolved: &[SocketAddr]) -> bool {
+pub(crate) fn is_own(local: SocketAddr, resolved: &[SocketAddr]) -> bool {
     let is_local_loopback = |at: &SocketAddr| at.ip().is_loopback() && at.port() == local.port();
     resolved.iter().any(|at| *at == local || !local.ip().is_loopback() && is_local_loopback(at))
 }

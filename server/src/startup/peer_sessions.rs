@@ -32,7 +32,7 @@ const COMMAND_BYTES_MAX: usize = 16 * 1024;
 const READ_BYTES_MAX: usize = 4096;
 
 /// A set of listeners and their open sessions.
-pub struct PeerSessions {
+pub(crate) struct PeerSessions {
     /// One per address.
     listeners: Vec<TcpListener>,
     sessions: Vec<PeerSession>,
@@ -42,7 +42,7 @@ pub struct PeerSessions {
     node_tls: Option<Arc<NodeTls>>,
 }
 
-pub struct PeerSession {
+pub(crate) struct PeerSession {
     stream: TcpStream,
     tls_session: Option<Box<Session>>,
     /// Set on the peer port if this server supports TLS between nodes.
@@ -60,7 +60,7 @@ pub struct PeerSession {
 
 impl PeerSessions {
     /// Listens on the peer port of every bind address, since the first may be loopback.
-    pub fn listen_to_nodes(
+    pub(crate) fn listen_to_nodes(
         config: &Config,
         node_tls: Option<&Arc<NodeTls>>,
     ) -> std::result::Result<PeerSessions, String> {
@@ -72,27 +72,30 @@ impl PeerSessions {
     }
 
     /// The listeners must be non-blocking.
-    pub fn over(listeners: Vec<TcpListener>) -> PeerSessions {
+    pub(crate) fn over(listeners: Vec<TcpListener>) -> PeerSessions {
         PeerSessions { listeners, sessions: Vec::new(), tls: None, node_tls: None }
     }
 
-    pub fn with_tls(self, port: u16, acceptor: Option<Arc<Acceptor>>) -> PeerSessions {
+    pub(crate) fn with_tls(self, port: u16, acceptor: Option<Arc<Acceptor>>) -> PeerSessions {
         PeerSessions { tls: acceptor.map(|acceptor| (port, acceptor)), ..self }
     }
 
-    pub fn copy_listeners(&self) -> Result<Listening> {
+    pub(crate) fn copy_listeners(&self) -> Result<Listening> {
         let copies = self.listeners.iter().map(|listener| listener.try_clone());
         Ok(Listening::of(copies.collect::<Result<_>>()?))
     }
 
     /// The first listener's address.
-    pub fn address(&self) -> Result<SocketAddr> {
+    pub(crate) fn address(&self) -> Result<SocketAddr> {
         self.listeners.first().ok_or(ErrorKind::AddrNotAvailable)?.local_addr()
     }
 
     /// Accepts and reads, then calls `handle` for each session. Closes one if `handle` fails or
     /// returns false. Only listener errors are returned.
-    pub fn hear(&mut self, mut handle: impl FnMut(&mut PeerSession) -> Result<bool>) -> Result<()> {
+    pub(crate) fn hear(
+        &mut self,
+        mut handle: impl FnMut(&mut PeerSession) -> Result<bool>,
+    ) -> Result<()> {
         for at in 0..self.listeners.len() {
             self.accept(at)?;
         }
@@ -199,12 +202,12 @@ impl PeerSession {
     }
 
     /// Whether this server supports TLS on this peer session.
-    pub fn encrypts(&self) -> bool {
+    pub(crate) fn encrypts(&self) -> bool {
         self.rules.is_some()
     }
 
     /// The TLS channel binding, once the peer has sent data. `None` for plaintext.
-    pub fn binding(&self) -> Result<Option<Binding>> {
+    pub(crate) fn binding(&self) -> Result<Option<Binding>> {
         let Some((rules, session)) = self.rules.as_ref().zip(self.tls_session.as_ref()) else {
             return Ok(None);
         };
@@ -212,7 +215,7 @@ impl PeerSession {
     }
 
     /// Sends `bytes`. Fails if the socket buffer is full.
-    pub fn say(&mut self, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn say(&mut self, bytes: &[u8]) -> Result<()> {
         let Some(session) = &mut self.tls_session else { return self.stream.write_all(bytes) };
         let mut records = Vec::new();
         session.send(bytes, &mut records);
@@ -221,7 +224,7 @@ impl PeerSession {
 
     /// Serves a client during startup, using `reply` once the client is authenticated. Returns
     /// false to close the session.
-    pub fn obey(
+    pub(crate) fn obey(
         &mut self,
         startup_auth: &StartupAuth,
         mut reply: impl FnMut(&[&[u8]]) -> String,
@@ -316,7 +319,7 @@ impl PeerSession {
     }
 
     /// The arguments of the next complete command.
-    pub fn next_command(&mut self) -> Result<Option<Vec<Vec<u8>>>> {
+    pub(crate) fn next_command(&mut self) -> Result<Option<Vec<Vec<u8>>>> {
         let limits = ParseLimits { authenticated: false, bulk_bytes_max: COMMAND_BYTES_MAX as i64 };
         loop {
             let mut parser = Parser::default();

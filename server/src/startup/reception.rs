@@ -23,7 +23,7 @@ use super::startup_auth::StartupAuth;
 
 pub(super) const AWAITS_CLUSTER: &str = RefusalKind::AwaitsCluster.text();
 
-pub struct Reception {
+pub(crate) struct Reception {
     peer_sessions: PeerSessions,
     startup_auth: StartupAuth,
     /// The reported role. A cluster node cannot be the leader before it is ready.
@@ -34,7 +34,7 @@ pub struct Reception {
 
 impl Reception {
     /// Fails if a client port is in use.
-    pub fn open(
+    pub(crate) fn open(
         config: &Config,
         tls: Option<Arc<Acceptor>>,
     ) -> std::result::Result<Reception, RuntimeError> {
@@ -56,13 +56,13 @@ impl Reception {
     }
 
     /// The first address listened on.
-    pub fn address(&self) -> Result<SocketAddr> {
+    pub(crate) fn address(&self) -> Result<SocketAddr> {
         self.peer_sessions.address()
     }
 
     /// Serves the commands received so far. `handle` may override the default replies; `why` says
     /// what the server is waiting for.
-    pub fn hear(
+    pub(crate) fn hear(
         &mut self,
         why: &str,
         mut handle: impl FnMut(&[&[u8]]) -> Option<String>,
@@ -78,7 +78,7 @@ impl Reception {
     }
 
     /// Serves clients on a separate thread during recovery. If the spawn fails, clients wait.
-    pub fn hear_meanwhile(self) -> ReceptionThread {
+    pub(crate) fn hear_meanwhile(self) -> ReceptionThread {
         let should_stop = Arc::new(AtomicBool::new(false));
         let listeners = self.peer_sessions.copy_listeners();
         let stop_flag = should_stop.clone();
@@ -100,7 +100,7 @@ impl Reception {
 }
 
 /// Handle of the thread that answers clients during recovery. Dropping it stops the thread.
-pub struct ReceptionThread {
+pub(crate) struct ReceptionThread {
     listeners: Result<Listening>,
     should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -108,7 +108,7 @@ pub struct ReceptionThread {
 
 impl ReceptionThread {
     /// Stops the thread and returns the listeners for the cores. Accepted clients must reconnect.
-    pub fn end(mut self) -> Result<Listening> {
+    pub(crate) fn end(mut self) -> Result<Listening> {
         self.stop();
         let listeners = std::mem::replace(&mut self.listeners, Ok(Listening::default()))?;
         listeners.await_clients()?;

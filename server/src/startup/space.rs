@@ -34,7 +34,7 @@ impl SpaceNeeds {
 
 /// Chooses the segment size unless configured, and checks free space. With too little space, a new
 /// directory is refused, but an existing one is still opened.
-pub fn fit_to_volume(config: &mut Config) -> Result<(), StartError> {
+pub(crate) fn fit_to_volume(config: &mut Config) -> Result<(), StartError> {
     let directory = config.dir.clone();
     let fail = |error| format!("cannot read the free space of {}: {error}", directory.display());
     let available_bytes = volume_of(&directory).map_err(fail)?.available_bytes;

@@ -18,7 +18,10 @@ use storage::split::disk::RealDisk;
 use super::standby::with_cluster_settings;
 
 /// The shard count to run with. Rejects an invalid change before any data is loaded.
-pub fn choose_shard_count(config: &Config, identity: &Identity) -> Result<usize, StartError> {
+pub(crate) fn choose_shard_count(
+    config: &Config,
+    identity: &Identity,
+) -> Result<usize, StartError> {
     let (current, wanted) = (identity.shards, config.shards.unwrap_or(identity.shards));
     if let Some(plan) = identity.decided_split() {
         return Ok(plan.shards.into());
@@ -74,7 +77,7 @@ fn refusal(config: &Config, (current, wanted): (usize, usize), reason: &str) -> 
 }
 
 /// Gives the directory `shard_count` shards. Returns its new identity and data.
-pub fn run(
+pub(super) fn run(
     config: &Config,
     identity: &Identity,
     old: Recovered,
@@ -97,7 +100,7 @@ pub fn probe(config: &Config) -> Result<(), StartError> {
 }
 
 /// After the cores have stopped, restarts the process if a split is due and no stop was requested.
-pub fn restart_if_due(
+pub(crate) fn restart_if_due(
     config: &Config,
     exit_state: &ExitState,
     signals: &Signals,

@@ -18,7 +18,7 @@ const SEAL_WAIT: Duration = Duration::from_secs(5);
 const SEAL_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A new standby takes the shard count of its source. Later starts do not need the store.
-pub fn prepare(config: &mut Config) -> Result<(), StartError> {
+pub(super) fn prepare(config: &mut Config) -> Result<(), StartError> {
     let location = &config.archive.standby.location;
     if location.is_empty() {
         return Ok(());
@@ -57,7 +57,7 @@ pub fn prepare(config: &mut Config) -> Result<(), StartError> {
     }
 }
 
-pub fn check_data(config: &Config, shards: &Shards) -> Result<(), StartError> {
+pub(crate) fn check_data(config: &Config, shards: &Shards) -> Result<(), StartError> {
     match config.archive.standby.location.is_empty() {
         true => Ok(()),
         false => Ok(source::check_empty(shards)?),
@@ -65,7 +65,7 @@ pub fn check_data(config: &Config, shards: &Shards) -> Result<(), StartError> {
 }
 
 /// Looks for the seal of a forced promotion, so that a replaced primary acknowledges no write.
-pub fn look_for_seal(
+pub(crate) fn look_for_seal(
     config: &mut Config,
     shards: &Shards,
     identity: LogIdentity,

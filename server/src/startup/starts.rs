@@ -21,7 +21,7 @@ use storage::newest::next_incarnation;
 use storage::recovery::Recovered;
 
 /// The latest Raft vote of each shard, across all logs.
-pub fn votes_of(tails: &[Tail]) -> BTreeMap<ShardId, Vote> {
+pub(crate) fn votes_of(tails: &[Tail]) -> BTreeMap<ShardId, Vote> {
     let mut votes = BTreeMap::new();
     for (shard, vote) in tails.iter().flat_map(|tail| &tail.votes) {
         let latest = votes.entry(*shard).or_insert(*vote);

@@ -17,25 +17,29 @@ use replication::log::LogIdentity;
 
 const NOT_LOADED: &str = "LOADING This node has yet to load its users";
 
-pub struct StartupAuth {
+pub(crate) struct StartupAuth {
     users: Users,
     /// The directory may hold users that overrule those of the configuration.
     has_data: bool,
 }
 
 impl StartupAuth {
-    pub fn new(config: &Config) -> StartupAuth {
+    pub(crate) fn new(config: &Config) -> StartupAuth {
         StartupAuth { users: config.users(), has_data: config.dir.join(identity::FILE).exists() }
     }
 
     /// The default user, if it needs no login.
-    pub fn anonymous(&self) -> Option<Arc<User>> {
+    pub(crate) fn anonymous(&self) -> Option<Arc<User>> {
         Some(self.users.default_user()).filter(|user| user.is_open()).cloned()
     }
 
     /// If no password is set, accepts any, so that tools can always send one. Clients retry after
     /// LOADING and give up after WRONGPASS.
-    pub fn log_in(&self, name: Option<&[u8]>, password: &[u8]) -> Result<Arc<User>, &'static str> {
+    pub(crate) fn log_in(
+        &self,
+        name: Option<&[u8]>,
+        password: &[u8],
+    ) -> Result<Arc<User>, &'static str> {
         let name = name.unwrap_or(DEFAULT);
         let user = self.users.authenticate(name, password).cloned().or_else(|| self.anonymous());
         let may_be_right =
@@ -44,7 +48,12 @@ impl StartupAuth {
     }
 
     /// The error for a command that this client may not run.
-    pub fn refusal(&self, user: Option<&User>, peer: IpAddr, raw_args: &[&[u8]]) -> Option<String> {
+    pub(crate) fn refusal(
+        &self,
+        user: Option<&User>,
+        peer: IpAddr,
+        raw_args: &[&[u8]],
+    ) -> Option<String> {
         let Some(user) = user else { return Some("NOAUTH Authentication required.".into()) };
         let command = OwnedArgs::from_words(raw_args.iter().copied());
         let args = command.as_args();
@@ -65,7 +74,7 @@ impl StartupAuth {
 }
 
 /// Compares the stored users with the configuration, once the data are loaded. Returns all.
-pub fn check_users(
+pub(crate) fn check_users(
     config: &Config,
     records: &Records,
     identity: LogIdentity,

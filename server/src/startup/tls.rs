@@ -13,7 +13,7 @@ use runtime::{CoreId, Running, RuntimeError};
 
 use crate::glue::DrivenCore;
 
-pub struct TlsStart {
+pub(super) struct TlsStart {
     /// `None` without a TLS port, unless nodes show certificates.
     pub acceptor: Option<Arc<Acceptor>>,
     /// `None` for a server that can never have encrypted links.
@@ -24,7 +24,7 @@ pub struct TlsStart {
 }
 
 impl TlsStart {
-    pub fn load(config: &Config) -> Result<TlsStart, StartError> {
+    pub(super) fn load(config: &Config) -> Result<TlsStart, StartError> {
         let settings = &config.tls.settings;
         let acceptor = match config.tls.port {
             0 if config.has_sentinel_tls() => return Err("--sentinel-tls needs --tls-port".into()),
@@ -47,7 +47,7 @@ impl TlsStart {
     }
 
     /// Sets aside up to a quarter of the descriptors for handshakes. Returns those left to clients.
-    pub fn reserve(&mut self, descriptors: usize, cores: usize) -> usize {
+    pub(super) fn reserve(&mut self, descriptors: usize, cores: usize) -> usize {
         if !self.ports.is_empty() {
             self.handshakes_max = (descriptors / 4 / cores).clamp(1, HANDSHAKES_MAX);
         }
@@ -55,7 +55,7 @@ impl TlsStart {
     }
 
     /// Runs the cores with the peer TLS layer, and the client layer if there is a TLS port.
-    pub fn run(
+    pub(super) fn run(
         self,
         config: runtime::Config,
         make: impl Fn(CoreId) -> Result<DrivenCore, MachineError> + Send + Sync + 'static,

@@ -19,7 +19,7 @@ const ERROR_BYTES_MAX: usize = 1 << 20;
 
 /// Runs the command of `auto-init`, which must succeed for at most one `QUORING_FOUNDING_ID`. The
 /// same founders get the same ID, so an interrupted attempt can be repeated.
-pub fn run_auto_init_command(command: &str, cluster: u128) -> Result<(), String> {
+pub(crate) fn run_auto_init_command(command: &str, cluster: u128) -> Result<(), String> {
     // The cluster ID seeds the key hashes, so it stays secret.
     let Fingerprint(hash) = Fingerprint::of(&cluster.to_le_bytes());
     let id: String = hash[..16].iter().map(|byte| format!("{byte:02x}")).collect();
@@ -38,7 +38,11 @@ pub fn run_auto_init_command(command: &str, cluster: u128) -> Result<(), String>
 /// removing the node. Such a node can no longer connect to be told of its removal.
 ///
 /// Removed peers may still run with the old token, so most of `--join` must agree.
-pub fn has_missed_rotation(config: &Config, identity: &Identity, tls: Option<&NodeTls>) -> bool {
+pub(crate) fn has_missed_rotation(
+    config: &Config,
+    identity: &Identity,
+    tls: Option<&NodeTls>,
+) -> bool {
     let (Some(join), Some(configured), Some(keys)) =
         (&config.join, config.given_token, identity.keys)
     else {
@@ -66,7 +70,7 @@ pub fn has_missed_rotation(config: &Config, identity: &Identity, tls: Option<&No
 }
 
 /// Renames the directory of a removed node. Returns the message with which the server exits.
-pub fn retire_directory(directory: &Path) -> String {
+pub(crate) fn retire_directory(directory: &Path) -> String {
     match rename(directory) {
         Ok(new_path) => format!(
             "this node was removed from the cluster. Its data directory is now {}, which you may \

@@ -23,7 +23,7 @@ use super::reception::{AWAITS_CLUSTER, Reception};
 const LISTEN_DURATION: Duration = Duration::from_nanos(4 * FOUNDER_DIAL_INTERVAL_NS);
 
 /// Returns unless the directory is empty and is known to have belonged to a cluster member.
-pub fn check(
+pub(super) fn check(
     config: &Config,
     clients: &mut Reception,
     tls: Option<&Arc<NodeTls>>,
@@ -56,7 +56,7 @@ pub fn check(
 
 /// Tells clients and peers why this server is waiting. Does not return if a node that joined this
 /// server's former cluster connects.
-pub fn serve_while_waiting(
+pub(crate) fn serve_while_waiting(
     config: &Config,
     token: &Token,
     (clients, peers): (&mut Reception, &mut PeerSessions),

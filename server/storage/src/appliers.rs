@@ -43,7 +43,8 @@ impl<P: Deref<Target = [u8]>> ApplierQueue<P> {
 
 /// Runs `decide`, and concurrently applies the entries that it passes to its callback, in order per
 /// shard. Returns the error that sequential execution would hit first.
-pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
+#[cfg(test)]
+pub(crate) fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
     shards: &mut Shards,
     settings: &Settings,
     threads_max: usize,

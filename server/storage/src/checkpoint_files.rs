@@ -175,7 +175,7 @@ pub(crate) fn load_children(
 }
 
 /// Calls `read` with the checkpoint directory, and its file names and sizes.
-pub fn with_checkpoints<T>(
+pub(crate) fn with_checkpoints<T>(
     data: &Path,
     read: impl FnOnce(&Directory<'_>, &[(String, u64)]) -> Result<T, StartError>,
 ) -> Result<T, StartError> {
@@ -219,7 +219,7 @@ pub fn inspect_checkpoints(
 }
 
 /// Like `inspect_checkpoints`, ignoring the `absent` files.
-pub fn inspect_checkpoints_but(
+pub(crate) fn inspect_checkpoints_but(
     data: &Path,
     identity: &Identity,
     absent: &[String],

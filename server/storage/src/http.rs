@@ -204,7 +204,7 @@ pub fn retry<T>(attempt: impl Fn() -> Attempt<T>) -> Result<T> {
 }
 
 /// Retries three times, and then for as long as `time_max` allows.
-pub fn retry_within<T>(
+pub(crate) fn retry_within<T>(
     time_max: impl Fn() -> Duration,
     attempt: impl Fn() -> Attempt<T>,
 ) -> Result<T> {
@@ -286,7 +286,7 @@ impl Client {
     }
 
     /// Returns a key service's reply, even a rejection. Each attempt builds a new request.
-    pub fn ask_service<'a>(
+    pub(crate) fn ask_service<'a>(
         &self,
         build_request: impl Fn() -> Result<Request<'a>>,
     ) -> Result<Reply> {

@@ -34,7 +34,7 @@ const WINDOW_BYTES: u64 = 1 << 20;
 /// A core's bytes in the journal, by segment and offset.
 pub(crate) type CorePieces = BTreeMap<(u64, u64), Vec<u8>>;
 
-pub fn path_of(directory: &Path) -> PathBuf {
+pub(crate) fn path_of(directory: &Path) -> PathBuf {
     segment_path(&directory.join("core-0"), JOURNAL_SEGMENT)
 }
 

@@ -53,7 +53,7 @@ impl PersistedPeers {
 impl PersistedPeers {
     /// Writes `node.toml` again if it is missing or invalid. A directory without this process's
     /// logs is left alone, since it may be another one.
-    pub fn rewrite_if_damaged(&self) {
+    pub(crate) fn rewrite_if_damaged(&self) {
         let identity = self.identity();
         let Err(fault) = Identity::load(&self.directory) else { return };
         let has_logs = self.log_inode.is_some() && self.log_inode == log_inode(&self.directory);

@@ -15,7 +15,7 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
-pub mod appliers;
+pub(crate) mod appliers;
 pub mod archive;
 pub mod audit_log;
 pub mod checkpoint_files;

@@ -55,7 +55,7 @@ impl Newest {
     }
 
     /// Rejects a backup copied over its source directory: shards would be from different times.
-    pub fn check_unmixed(&self, directory: &Path) -> Result<(), StartError> {
+    pub(crate) fn check_unmixed(&self, directory: &Path) -> Result<(), StartError> {
         if !self.mixed {
             return Ok(());
         }
@@ -106,7 +106,7 @@ impl Newest {
     }
 
     /// Cores whose logs end before a record that they once reached, and that record.
-    pub fn shortened(&self, tails: &[Tail]) -> Vec<(u16, Lsn)> {
+    pub(crate) fn shortened(&self, tails: &[Tail]) -> Vec<(u16, Lsn)> {
         let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
         let is_short = |(core, record): &&(u16, Lsn)| {
             tails.get(usize::from(*core)).is_some_and(|tail| tail.last_lsn < *record)
@@ -139,7 +139,7 @@ impl Newest {
     }
 
     /// Shards whose checkpoints are ahead of anything ever logged.
-    pub fn shards_beyond(&self, tails: &[Tail], covered: &[Index]) -> Vec<ShardId> {
+    pub(crate) fn shards_beyond(&self, tails: &[Tail], covered: &[Index]) -> Vec<ShardId> {
         let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
         let Some(ends) = self.ends.as_ref().filter(|_| latest <= self.incarnation) else {
             return Vec::new();

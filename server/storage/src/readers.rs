@@ -72,7 +72,7 @@ pub enum Reading {
 
 /// Reads every log in a thread of its own while `consume` runs. Entries up to `bases`, the shards'
 /// checkpoint positions, are validated but not passed to it.
-pub fn read_logs(
+pub(crate) fn read_logs(
     directories: &[PathBuf],
     identity: &Identity,
     bases: &Bases,

@@ -18,15 +18,6 @@ use replication::release::resolve::{Content, PositionedRecord};
 use super::checkpoints::{CheckpointDirectory, LoadPlan};
 use super::replay::{Applier, Decided, EntryStream};
 
-/// Loads the shard's newest valid checkpoint, with its log position.
-pub fn load_checkpoint<D: CheckpointDirectory>(
-    request: &RebuildOrder,
-    directory: &D,
-    names: &[(String, u64)],
-) -> Result<(Box<Shard>, SnapshotMeta), StartError> {
-    load_or_inherit(request, directory, names, |_, _| Ok(None))
-}
-
 /// As [`load_checkpoint`]. For a new shard that has none yet, `load_children` gets its parent's
 /// number. See [`crate::parents::recover_children`].
 pub fn load_or_inherit<D: CheckpointDirectory>(

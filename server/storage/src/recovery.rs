@@ -99,7 +99,7 @@ pub fn check_transactions(
 }
 
 /// Like `check_transactions`, but tolerates missing log tails.
-pub fn check_what_is_there(
+pub(crate) fn check_what_is_there(
     cores: &[PathBuf],
     identity: &Identity,
     bases: &Bases,

@@ -125,7 +125,8 @@ impl Bases {
 }
 
 /// The bases of a standalone server.
-pub fn bases_of(shards: &Shards) -> Bases {
+#[cfg(test)]
+pub(crate) fn bases_of(shards: &Shards) -> Bases {
     Bases::Alone(shards.held().map(|shard| Index(shard.released())).collect())
 }
 
@@ -237,7 +238,7 @@ enum ReplayMode<P> {
 
 /// Merges the logs, earlier incarnations first. Passes the entries after each shard's base that
 /// take effect to `take_effect`, in order per shard. The interleaving depends only on the logs.
-pub fn take_in_order<L: EntryStream>(
+pub(crate) fn take_in_order<L: EntryStream>(
     logs: &mut [L],
     bases: &Bases,
     mut take_effect: impl FnMut(ShardId, Index, L::Payload) -> Result<(), StartError>,
@@ -305,6 +306,6 @@ fn payload_bytes<P: Deref<Target = [u8]>>(entry: &PositionedRecord<P>) -> usize 
 }
 
 /// The last index that is used once a shard's void, if it needs one, is written.
-pub fn resumes_after(ending: &ShardLogEnd) -> Index {
+pub(crate) fn resumes_after(ending: &ShardLogEnd) -> Index {
     Index(ending.used.0 + u64::from(ending.void_from.is_some()))
 }

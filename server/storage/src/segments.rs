@@ -45,7 +45,7 @@ pub fn core_directories(directory: &Path) -> Result<Vec<PathBuf>, StartError> {
 }
 
 /// Whether there are checkpoints, but no segment of any log.
-pub fn lacks_logs(directory: &Path, cores: &[PathBuf]) -> Result<bool, StartError> {
+pub(crate) fn lacks_logs(directory: &Path, cores: &[PathBuf]) -> Result<bool, StartError> {
     for core in cores {
         if !list_segments(core)?.is_empty() {
             return Ok(false);

@@ -54,7 +54,7 @@ impl Drop for Exemption {
 }
 
 /// The value of `--encryption-key`, if the switch is on.
-pub fn key_source() -> Option<&'static str> {
+pub(crate) fn key_source() -> Option<&'static str> {
     static SOURCE: LazyLock<String> = LazyLock::new(|| write_key().expect("a file for the key"));
     is_on().then(|| SOURCE.as_str())
 }
@@ -66,7 +66,7 @@ pub fn give_key(command: &mut Command) -> &mut Command {
 }
 
 /// The data keys of a directory; none if the switch is off.
-pub fn keyring_of(directory: &Path) -> Result<Keyring, String> {
+pub(crate) fn keyring_of(directory: &Path) -> Result<Keyring, String> {
     let key = KeySource::parse_setting(key_source().unwrap_or_default())?;
     unlock(directory, &Encryption { key, ..Encryption::default() })
 }

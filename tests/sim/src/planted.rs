@@ -101,7 +101,7 @@ macro_rules! planted {
         /// Each fault with the seed that found it last.
         pub const KEPT: &[(Fault, u64)] = &[$((Fault::$fault, $seed)),*];
 
-        pub const SEEDS_MAX: u64 = $seeds_max;
+        pub(crate) const SEEDS_MAX: u64 = $seeds_max;
 
         pub const TABLE: crate::planted::Table =
             crate::planted::Table { file: file!(), kept: KEPT, seeds_max: SEEDS_MAX, try_seed };
@@ -128,16 +128,6 @@ pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce() -> T) -> T {
         Fault::GrowsUndecided => Fault::EmptyEntryEnds.plant_in(|| features.select(run).0),
         _ => features.select(run).0,
     }
-}
-
-/// Returns the run's failure with `fault` planted. The run must pass without it.
-pub fn try_plan<P: Copy + Debug, O>(
-    fault: Fault,
-    seed: u64,
-    plan: P,
-    run: fn(P) -> Result<O, String>,
-) -> Option<Finding> {
-    try_plan_expecting((fault, ""), seed, plan, run)
 }
 
 /// Like [`try_plan`], but only the expected violation counts.

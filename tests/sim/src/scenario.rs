@@ -17,7 +17,7 @@ pub(crate) enum Simulation {
 
 impl Scenario {
     /// Returns the features that were active. An error says what was violated.
-    pub fn run(self) -> Result<Features, String> {
+    pub(crate) fn run(self) -> Result<Features, String> {
         let (result, active) = self.features.select(|| match self.simulation {
             Simulation::Node(plan) => sim::world::run(plan).map(drop),
             Simulation::Cluster(plan) if self.features.has(Feature::Standby) => {

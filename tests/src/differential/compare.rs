@@ -8,7 +8,7 @@ use super::times;
 
 /// How the replies of a command are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rule {
+pub(crate) enum Rule {
     Exact,
     /// In any order, in groups of this many nodes.
     Unordered(usize),
@@ -25,7 +25,7 @@ pub enum Rule {
 /// Tolerance for TTLs, which the servers report at different moments.
 const TOLERANCE_SECONDS: i64 = 5;
 
-pub fn rule(args: &Words) -> Rule {
+pub(crate) fn rule(args: &Words) -> Rule {
     match name(args).as_str() {
         "smembers" | "sunion" | "sinter" | "sdiff" | "hkeys" | "hvals" | "keys" => {
             Rule::Unordered(1)
@@ -54,7 +54,7 @@ fn sort_rule(args: &Words) -> Rule {
 }
 
 /// Compares one connection's replies.
-pub struct Comparer {
+pub(crate) struct Comparer {
     version: (u32, u32),
     /// The commands of the open transaction.
     queued: Option<Vec<Words>>,
@@ -65,12 +65,12 @@ pub struct Comparer {
 }
 
 impl Comparer {
-    pub fn new(version: (u32, u32)) -> Comparer {
+    pub(crate) fn new(version: (u32, u32)) -> Comparer {
         Comparer { version, queued: None, previous: None, known: vec![0; known::KNOWN.len()] }
     }
 
     /// Whether two replies are equivalent. Must be called in command order.
-    pub fn same(&mut self, args: &Words, redis: &Node, ours: &Node) -> bool {
+    pub(crate) fn same(&mut self, args: &Words, redis: &Node, ours: &Node) -> bool {
         let same = match (name(args).as_str(), self.queued.take()) {
             ("exec", Some(queued)) => self.same_transaction(&queued, redis, ours),
             ("multi", None) => {
@@ -149,7 +149,7 @@ impl Comparer {
     }
 
     /// Whether the elements of two whole scans are the same.
-    pub fn same_scan(&mut self, args: &Words, redis: &[Node], ours: &[Node]) -> bool {
+    pub(crate) fn same_scan(&mut self, args: &Words, redis: &[Node], ours: &[Node]) -> bool {
         let group_len = if matches!(name(args).as_str(), "hscan" | "zscan") { 2 } else { 1 };
         let gather = |nodes: &[Node]| {
             let mut groups: Vec<Vec<Node>> =

@@ -37,11 +37,15 @@ impl Events {
     }
 
     /// Switches Quoring's events off and on again, around commands that Redis does not get.
-    pub fn mute(&mut self, is_muted: bool) -> Result<()> {
+    pub(crate) fn mute(&mut self, is_muted: bool) -> Result<()> {
         set_classes(&mut self.connections[1].1, if is_muted { "" } else { self.classes })
     }
 
-    pub fn compare(mut self, step: usize, counts: &mut Counts) -> Result<Option<Difference>> {
+    pub(crate) fn compare(
+        mut self,
+        step: usize,
+        counts: &mut Counts,
+    ) -> Result<Option<Difference>> {
         let mut by_key: BTreeMap<Vec<u8>, [Vec<String>; 2]> = BTreeMap::new();
         for (side, (subscriber, other)) in self.connections.iter_mut().enumerate() {
             other.call(&words!["PUBLISH", "end", ""])?;

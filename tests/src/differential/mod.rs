@@ -15,7 +15,7 @@
 //! - [`run`]: sends steps to both and finds the first difference. [`state`]: all keys of both.
 //! - [`shrink`]: minimizes a failing seed.
 
-pub mod compare;
+pub(crate) mod compare;
 pub mod events;
 pub mod generate;
 pub mod known;
@@ -23,7 +23,7 @@ pub mod random;
 pub mod resp;
 pub mod run;
 pub mod servers;
-pub mod shrink;
+pub(crate) mod shrink;
 pub mod state;
 pub mod step;
 pub mod times;

@@ -23,7 +23,7 @@ pub enum Node {
 }
 
 impl Node {
-    pub fn is_error(&self) -> bool {
+    pub(crate) fn is_error(&self) -> bool {
         matches!(self, Node::Line(line) if line.first() == Some(&b'-'))
     }
 

@@ -164,7 +164,7 @@ impl Pair {
     }
 
     /// Runs commands as one pipeline. A difference's step counts commands, from `first` on.
-    pub fn run_commands(
+    pub(crate) fn run_commands(
         &mut self,
         first: usize,
         commands: &[Words],

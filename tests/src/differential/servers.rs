@@ -54,7 +54,7 @@ impl Redis {
     }
 
     /// Whether it has the events `overwritten` and `type_changed`. Version 9 is Valkey.
-    pub fn has_overwritten(&self) -> bool {
+    pub(crate) fn has_overwritten(&self) -> bool {
         matches!(self.version, (8, 2..))
     }
 
@@ -122,7 +122,7 @@ impl Servers {
     }
 
     /// Kills Quoring with SIGKILL, and restarts it on its directory with another core count.
-    pub fn kill_and_restart(&mut self) -> Result<()> {
+    pub(crate) fn kill_and_restart(&mut self) -> Result<()> {
         if let Some(server) = self.quoring.take() {
             server.kill()?;
         }
@@ -130,7 +130,7 @@ impl Servers {
         self.start_quoring()
     }
 
-    pub fn has_one_shard(&self) -> bool {
+    pub(crate) fn has_one_shard(&self) -> bool {
         self.cores == 1 && !self.restarts
     }
 

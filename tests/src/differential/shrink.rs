@@ -12,7 +12,7 @@ const RUNS_MAX: usize = 600;
 /// Attempts to reproduce a difference.
 const REPEATS_MAX: usize = 8;
 
-pub fn shrink(
+pub(crate) fn shrink(
     servers: &mut Servers,
     steps: &[Step],
     resp3: bool,

@@ -19,7 +19,7 @@ pub enum Scope {
 }
 
 /// Returns the first difference, attributed to the final step `step`.
-pub fn compare(
+pub(crate) fn compare(
     pair: &mut Pair,
     step: usize,
     scope: Scope,

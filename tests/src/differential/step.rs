@@ -39,7 +39,7 @@ pub fn name(args: &[Vec<u8>]) -> String {
     args.first().map_or(String::new(), |name| lower(name))
 }
 
-pub fn lower(word: &[u8]) -> String {
+pub(crate) fn lower(word: &[u8]) -> String {
     String::from_utf8_lossy(word).to_ascii_lowercase()
 }
 

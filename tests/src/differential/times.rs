@@ -14,7 +14,7 @@ pub fn same(a: &Node, b: &Node, tolerance: i64, is_time: fn(&[Node], usize) -> b
 }
 
 /// Positions of times in XINFO and XPENDING, plus Redis's radix tree statistics.
-pub fn of_streams(items: &[Node], at: usize) -> bool {
+pub(crate) fn of_streams(items: &[Node], at: usize) -> bool {
     let name = at.checked_sub(1).and_then(|before| items[before].text()).unwrap_or_default();
     let is_named = matches!(name, b"idle" | b"inactive" | b"seen-time" | b"active-time");
     // A pending entry ends with its time and its count.

@@ -17,11 +17,11 @@ const ODD_NUMBERS: [&str; 8] = [
 ];
 
 /// One to three changes. They may undo each other.
-pub fn damaged(intact: &[u8], random: &mut Random) -> Vec<u8> {
+pub(super) fn damaged(intact: &[u8], random: &mut Random) -> Vec<u8> {
     (0..=random.below(3)).fold(intact.to_vec(), |bytes, _| damaged_once(&bytes, random))
 }
 
-pub fn damaged_once(intact: &[u8], random: &mut Random) -> Vec<u8> {
+pub(crate) fn damaged_once(intact: &[u8], random: &mut Random) -> Vec<u8> {
     let (mut bytes, at) = (intact.to_vec(), random.below(intact.len() + 1));
     let (span_end, special) = (intact.len().min(at + 1 + random.below(8)), *random.pick(ODD_BYTES));
     match (random.below(10), bytes.get_mut(at)) {
@@ -45,13 +45,13 @@ pub fn damaged_once(intact: &[u8], random: &mut Random) -> Vec<u8> {
 }
 
 /// The same for a format of fixed length.
-pub fn damaged_in_place<const N: usize>(intact: &[u8; N], random: &mut Random) -> [u8; N] {
+pub(crate) fn damaged_in_place<const N: usize>(intact: &[u8; N], random: &mut Random) -> [u8; N] {
     let bytes = damaged(intact, random);
     std::array::from_fn(|at| *bytes.get(at).unwrap_or(&0))
 }
 
 /// Pieces as a network may deliver them. None is empty.
-pub fn pieces<'a>(mut bytes: &'a [u8], random: &mut Random) -> Vec<&'a [u8]> {
+pub(super) fn pieces<'a>(mut bytes: &'a [u8], random: &mut Random) -> Vec<&'a [u8]> {
     let (max_len, mut pieces) = (1 + (bytes.len() >> random.below(6)), Vec::new());
     while !bytes.is_empty() {
         let (piece, rest) = bytes.split_at(bytes.len().min(1 + random.below(max_len)));
@@ -62,12 +62,12 @@ pub fn pieces<'a>(mut bytes: &'a [u8], random: &mut Random) -> Vec<&'a [u8]> {
 }
 
 /// A file that is overwritten in place would make ext4 write it to the disk at once.
-pub fn write_anew(path: &Path, bytes: &[u8]) {
+pub(crate) fn write_anew(path: &Path, bytes: &[u8]) {
     // There may be none yet.
     let _ = std::fs::remove_file(path);
     std::fs::write(path, bytes).expect("a file");
 }
 
-pub fn contains(bytes: &[u8], part: &[u8]) -> bool {
+pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }

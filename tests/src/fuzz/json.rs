@@ -21,7 +21,7 @@ const COMMANDS: &str = "GET;RESP;OBJKEYS;DEL;CLEAR;TOGGLE;SET #;SET # FPHA FP16;
     NUMINCRBY 1.5;NUMPOWBY 9;STRAPPEND \"\\n\";ARRAPPEND # 1;ARRINSERT -1 #;ARRPOP 1;ARRTRIM 1 -2;\
     ARRINDEX #";
 
-pub fn text_case(seed: u64) {
+pub(crate) fn text_case(seed: u64) {
     let random = &mut Random::new(seed);
     let text = damaged(document(random).to_string().as_bytes(), random);
     let parsed = within(4096 + 64 * text.len(), || json::parse(&text, None));
@@ -36,7 +36,7 @@ pub fn text_case(seed: u64) {
     }
 }
 
-pub fn path_case(seed: u64) {
+pub(crate) fn path_case(seed: u64) {
     let (random, mut fixture) = (&mut Random::new(seed), Fixture::new(1));
     fixture.run_words(&[b"JSON.SET", b"k", b"$", document(random).to_string().as_bytes()]);
     let segments: Vec<_> = SEGMENTS.split([';', '\n']).map(str::trim).collect();
@@ -56,7 +56,7 @@ pub fn path_case(seed: u64) {
     }
 }
 
-pub fn edit_case(seed: u64) {
+pub(crate) fn edit_case(seed: u64) {
     let (random, mut stored) = (&mut Random::new(seed), Extension::default());
     let parse = |model: Model| json::parse(model.to_string().as_bytes(), None).expect("JSON");
     let (first, new) = (parse(document(random)), parse(json!([document(random)])));
@@ -84,7 +84,7 @@ pub fn edit_case(seed: u64) {
     }
 }
 
-pub fn rdb_case(seed: u64) {
+pub(crate) fn rdb_case(seed: u64) {
     let (random, mut fixture) = (&mut Random::new(seed), Fixture::new(1));
     let (model, version) = (value(random, 30), *random.pick(&[0, 2, 3, 4, 4]));
     let mut content = Vec::new();

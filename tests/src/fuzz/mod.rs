@@ -31,7 +31,7 @@ pub mod replies;
 pub mod resp;
 pub mod script;
 pub mod search;
-pub mod sketches;
+pub(crate) mod sketches;
 pub mod streams;
 pub mod tokens;
 pub mod values;

@@ -63,7 +63,7 @@ static PAYLOADS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
         .collect()
 });
 
-pub fn restore_case(seed: u64) {
+pub(crate) fn restore_case(seed: u64) {
     let mut random = Random::new(seed);
     let (mut payload, version) = sample(&mut random, b"");
     damage(&mut payload, &mut random);
@@ -84,7 +84,7 @@ pub fn restore_case(seed: u64) {
 }
 
 /// A file's prefix parses like the whole file, or asks for more. The import relies on that.
-pub fn file_case(seed: u64) {
+pub(crate) fn file_case(seed: u64) {
     const RECORDS: &[&[u8]] = &[
         b"\xfa\x01a\xc0\x40",
         b"\xfe\x01\xfb\x02\x00",

@@ -75,7 +75,7 @@ static SOURCES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     lines.filter_map(|line| Some(words(line.strip_prefix("> EVAL ")?).ok()?.remove(0))).collect()
 });
 
-pub fn source_case(seed: u64) {
+pub(crate) fn source_case(seed: u64) {
     let (mut random, mut sandbox) = (Random::new(seed), Sandbox::default());
     for _ in 0..SCRIPTS {
         let mut source = random.pick(&SOURCES).clone();
@@ -92,7 +92,7 @@ pub fn source_case(seed: u64) {
 }
 
 /// Loads and calls a corrupt FUNCTION RESTORE payload that has a valid checksum.
-pub fn library_case(seed: u64) {
+pub(crate) fn library_case(seed: u64) {
     let (mut random, mut sandbox) = (Random::new(seed), Sandbox::default());
     for _ in 0..SCRIPTS {
         let payload = payload(&mut random);
@@ -130,7 +130,7 @@ fn payload(random: &mut Random) -> Vec<u8> {
     payload
 }
 
-pub fn codec_case(seed: u64) {
+pub(crate) fn codec_case(seed: u64) {
     let (mut random, mut sandbox) = (Random::new(seed), Sandbox::default());
     let code = Bytecode::compile(ROUND_TRIP.as_bytes()).expect("it compiles");
     for _ in 0..10 * SCRIPTS {

@@ -22,14 +22,14 @@ const SERIES_WORDS: &str = "d - + 0 1 7 300 300 9223372036854775807 -1 1e308 nan
                             RETENTION LABELS TIMESTAMP IGNORE BLOCK FILTER a=b FILTER_BY_TS";
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
-pub fn case(seed: u64) {
+pub(crate) fn case(seed: u64) {
     let random = &mut Random::new(seed);
     let kind = *random.pick(&[&cuckoo::TYPE, &count_min::TYPE, &top_k::TYPE, &t_digest::TYPE]);
     fuzz(&mut Fixture::new(1), kind, random);
 }
 
 /// The series has sealed chunks of either encoding, and a rule.
-pub fn series_case(seed: u64) {
+pub(crate) fn series_case(seed: u64) {
     let (random, fixture) = (&mut Random::new(seed), &mut Fixture::new(1));
     let function = random.pick(&["twa", "avg", "std.s", "first", "range", "countnan"]);
     let exponent = random.pick(&["", "e-30"]);

@@ -9,10 +9,10 @@ use harness::cluster::{Cluster, STEADY_MS};
 use harness::server::ctl;
 use harness::{Client, Server, Value};
 
-pub const FLAGS: [&str; 4] = ["--cores", "2", "--enable-debug-command", "yes"];
+pub(crate) const FLAGS: [&str; 4] = ["--cores", "2", "--enable-debug-command", "yes"];
 
 #[track_caller]
-pub fn transfer(words: &str, file: &Path, at: SocketAddr) -> String {
+pub(crate) fn transfer(words: &str, file: &Path, at: SocketAddr) -> String {
     let line = format!("{words} --at {at} {}", file.display());
     let (is_done, said) = ctl(&line.split(' ').map(OsStr::new).collect::<Vec<_>>()).unwrap();
     assert!(is_done, "{said}");
@@ -21,7 +21,7 @@ pub fn transfer(words: &str, file: &Path, at: SocketAddr) -> String {
 
 /// Returns the last reply.
 #[track_caller]
-pub fn run(client: &mut Client, script: &str) -> String {
+pub(crate) fn run(client: &mut Client, script: &str) -> String {
     let replies: Vec<_> = script.split("; ").map(|line| client.run(line).unwrap()).collect();
     assert!(!replies.iter().any(|reply| matches!(reply, Value::Error(_))), "{replies:?}");
     replies.last().unwrap().flat()

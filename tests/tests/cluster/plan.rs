@@ -15,40 +15,40 @@ use harness::site::Site;
 use harness::{Client, Server, encryption};
 use runtime::tls::client::Connector;
 
-pub const PROFILE: &str = "--profile @plan/profile.toml";
+pub(crate) const PROFILE: &str = "--profile @plan/profile.toml";
 
 #[track_caller]
-pub fn plan(site: &Site, flags: &str, succeeds: bool) -> String {
+pub(crate) fn plan(site: &Site, flags: &str, succeeds: bool) -> String {
     site.ctl(&format!("plan --out @plan {flags}"), succeeds)
 }
 
-pub fn ports() -> (Vec<Port>, String) {
+pub(crate) fn ports() -> (Vec<Port>, String) {
     let ports = Port::reserve_row(2).unwrap();
     let flags = format!("--set tls-port={} --set peer-port={}", ports[0].number, ports[1].number);
     (ports, flags)
 }
 
 #[track_caller]
-pub fn install(site: &Site, node: u8) -> String {
+pub(crate) fn install(site: &Site, node: u8) -> String {
     site.ctl(&format!("install @plan/127.0.0.{node}.bundle --prefix @{node}"), true)
 }
 
-pub fn start(site: &Site, node: u8) -> Server {
+pub(crate) fn start(site: &Site, node: u8) -> Server {
     install(site, node);
     let config = site.expand(&format!("@{node}/quoring.toml"));
     Server::start_waiting(&site.path(&format!("{node}/data")), &["--config", &config]).unwrap()
 }
 
-pub fn connector(site: &Site) -> Connector {
+pub(crate) fn connector(site: &Site) -> Connector {
     let settings = TlsSettings { ca_file: site.expand("@plan/kit/ca.crt"), ..Default::default() };
     Connector::new(&settings, None, false).unwrap()
 }
 
-pub fn secret(site: &Site, name: &str) -> String {
+pub(crate) fn secret(site: &Site, name: &str) -> String {
     fs::read_to_string(site.path("plan/kit").join(name)).unwrap().trim().into()
 }
 
-pub fn log_in(site: &Site, server: &Server) -> Client {
+pub(crate) fn log_in(site: &Site, server: &Server) -> Client {
     let mut client = Client::connect_with(server.address(), Some(&connector(site))).unwrap();
     assert!(client.run("GET k").unwrap().flat().starts_with("NOAUTH"));
     converse(&mut client, &format!("AUTH {} => OK", secret(site, "password")));
@@ -56,13 +56,13 @@ pub fn log_in(site: &Site, server: &Server) -> Client {
 }
 
 /// Starts a member again. It becomes ready once a majority runs.
-pub fn restart(site: &Site, node: u8) -> Server {
+pub(crate) fn restart(site: &Site, node: u8) -> Server {
     let (config, data) = (site.expand(&format!("@{node}/quoring.toml")), format!("{node}/data"));
     Server::start_loading(&site.path(&data), &["--config", &config]).unwrap()
 }
 
 /// A formed cluster on 127.0.0.1 to 127.0.0.3, with the archive `first`.
-pub fn formed(site: &Site, flags: &str) -> (Vec<Port>, [Server; 3]) {
+pub(crate) fn formed(site: &Site, flags: &str) -> (Vec<Port>, [Server; 3]) {
     let (ports, port_flags) = ports();
     let small = "--set shards=2 --set cores=2 --set archive-every=200ms";
     let hosts = "127.0.0.1 127.0.0.2 127.0.0.3";
@@ -74,7 +74,7 @@ pub fn formed(site: &Site, flags: &str) -> (Vec<Port>, [Server; 3]) {
 
 /// Repeats a command of the profile until its output has this part.
 #[track_caller]
-pub fn await_output(site: &Site, command: &str, part: &str) -> String {
+pub(crate) fn await_output(site: &Site, command: &str, part: &str) -> String {
     let (line, began) = (site.expand(&format!("{PROFILE} {command}")), Instant::now());
     loop {
         let (_, output) = ctl(&Vec::from_iter(line.split(' ').map(OsStr::new))).unwrap();

@@ -23,12 +23,12 @@ const FILL: &[&str] = &[
     "FUNCTION LOAD REPLACE #!lua\tname=a\nredis.register_function('f',function()return(7)end)",
 ];
 
-pub fn ask(server: &Server, command: &str) -> String {
+pub(crate) fn ask(server: &Server, command: &str) -> String {
     server.client().unwrap().run(command).unwrap().flat()
 }
 
 #[track_caller]
-pub fn wait(server: &Server, command: &str, part: &str) {
+pub(crate) fn wait(server: &Server, command: &str, part: &str) {
     server.client().unwrap().await_reply(command, part).unwrap();
 }
 
@@ -45,13 +45,13 @@ fn fill(server: &Server) {
     }
 }
 
-pub fn archived(site: &Site, name: &str, flags: &str) -> Server {
+pub(crate) fn archived(site: &Site, name: &str, flags: &str) -> Server {
     let server = site.start(name, flags).unwrap();
     wait(&server, "INFO archive", "archive_status:ok");
     server
 }
 
-pub fn pair() -> (Site, Server, Server) {
+pub(crate) fn pair() -> (Site, Server, Server) {
     let site = Site::new().unwrap();
     let primary = archived(&site, "east", "--archive @a --shards 3");
     ask(&primary, "MSET k 1 x 2");
@@ -61,13 +61,13 @@ pub fn pair() -> (Site, Server, Server) {
 }
 
 /// `Cluster::leader` needs a write.
-pub fn leader_of(cluster: &Cluster) -> usize {
+pub(crate) fn leader_of(cluster: &Cluster) -> usize {
     let mut running = (0..3).filter(|place| cluster.servers[*place].is_some());
     running.clone().for_each(|place| cluster.await_reply(place, "GET x", "2").unwrap());
     running.find(|place| cluster.ask_at(*place, "ROLE").unwrap().flat().contains("master")).unwrap()
 }
 
-pub fn switch(site: &Site, standby: &Server, primary: &Server) {
+pub(crate) fn switch(site: &Site, standby: &Server, primary: &Server) {
     let said = site.run(standby, &format!("promote --primary {}", primary.address()), true);
     assert!(said.contains("is the primary. Move the clients now."), "{said}");
 }

@@ -130,7 +130,7 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
 }
 
 /// A cluster whose directories record no version, as an older release wrote them.
-pub fn of_the_first_version() -> Cluster {
+pub(crate) fn of_the_first_version() -> Cluster {
     let cluster = Cluster::prepare(3, &[]).unwrap();
     for place in 0..3 {
         let node = place as u64 + 1;
@@ -221,7 +221,7 @@ fn streams_and_deadlines_of_fields_wait_for_version_3() {
 }
 
 /// A binary that supports only cluster version 1.
-pub fn older() -> &'static Path {
+pub(crate) fn older() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_older"))
 }
 

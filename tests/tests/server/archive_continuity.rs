@@ -9,12 +9,12 @@ use engine::rng::Rng;
 use harness::site::Site;
 use harness::{Server, Value};
 
-pub fn ask(server: &Server, command: &str) -> String {
+pub(crate) fn ask(server: &Server, command: &str) -> String {
     server.client().unwrap().run(command).unwrap().flat()
 }
 
 /// Sets each key to `len` incompressible bytes.
-pub fn write(server: &Server, keys: std::ops::Range<u64>, len: usize) {
+pub(crate) fn write(server: &Server, keys: std::ops::Range<u64>, len: usize) {
     let (mut client, mut rng) = (server.client().unwrap(), Rng::new(keys.end));
     // Longer than the window of LZ4.
     let period = (0..len.min(70_000)).map(|_| char::from(b'0' + rng.below(64) as u8));

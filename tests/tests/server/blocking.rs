@@ -4,7 +4,7 @@ use harness::cases::with_cores;
 use harness::{Client, Server};
 
 /// Clients on all cores, blocked in this order.
-pub fn blocked(server: &Server, commands: &[&str]) -> Vec<Client> {
+pub(crate) fn blocked(server: &Server, commands: &[&str]) -> Vec<Client> {
     let mut asking = server.client().unwrap();
     let block = |(command, count): (&&str, usize)| {
         let mut client = server.client().unwrap();
@@ -15,7 +15,7 @@ pub fn blocked(server: &Server, commands: &[&str]) -> Vec<Client> {
     commands.iter().zip(1..).map(block).collect()
 }
 
-pub fn run_all(client: &mut Client, commands: &str) -> String {
+pub(crate) fn run_all(client: &mut Client, commands: &str) -> String {
     commands.split("; ").fold(String::new(), |_, command| client.run(command).unwrap().flat())
 }
 

@@ -33,7 +33,7 @@ const LAYOUTS: &str = "del 1;append 5 value;setrange 6 offset value;expire 7 exp
     xremember 48 12 producer name id;xforget 48 13 count;xnack 48 14 group pending";
 
 /// A server with an archive.
-pub struct Source {
+pub(crate) struct Source {
     pub server: Server,
     pub client: Client,
     pub site: Site,
@@ -41,9 +41,9 @@ pub struct Source {
 }
 
 /// `quoring-ctl` in the background. Dropping it sends SIGKILL.
-pub struct Tool(Child, Receiver<String>);
+pub(crate) struct Tool(Child, Receiver<String>);
 
-pub fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     let seed: u64 = std::env::var("QUORING_SEED").map_or(1, |text| text.parse().unwrap());
     println!("QUORING_SEED={seed}");
     // Callers derive ranges of seeds from it.
@@ -51,7 +51,7 @@ pub fn seed() -> u64 {
 }
 
 #[track_caller]
-pub fn await_that(mut holds: impl FnMut() -> bool) {
+pub(crate) fn await_that(mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < WAIT_MAX);
@@ -60,7 +60,7 @@ pub fn await_that(mut holds: impl FnMut() -> bool) {
 }
 
 impl Source {
-    pub fn start() -> Source {
+    pub(crate) fn start() -> Source {
         let site = Site::new().unwrap();
         let server = site.start("data", "--archive @archive --shards 3").unwrap();
         let mut client = server.client().unwrap();
@@ -68,7 +68,7 @@ impl Source {
         Source { server, client, site, mark_count: 0 }
     }
 
-    pub fn run(&mut self, script: &str) {
+    pub(crate) fn run(&mut self, script: &str) {
         for line in script.split("; ") {
             let reply = self.client.run(line).unwrap();
             assert!(!matches!(reply, Value::Error(_)), "{line}: {reply:?}");
@@ -76,7 +76,7 @@ impl Source {
     }
 
     /// Sets frequent marks, because the mirror merges the writes between two of them.
-    pub fn write_randomly(&mut self, seed: u64, count: usize, families: &[String]) {
+    pub(crate) fn write_randomly(&mut self, seed: u64, count: usize, families: &[String]) {
         let mut connection = Connection::open(self.server.address()).unwrap();
         for steps in seed_steps(seed, count, families).chunks(25) {
             let commands: Vec<_> = steps.iter().flat_map(|step| step.commands.clone()).collect();
@@ -93,26 +93,26 @@ impl Source {
     }
 
     /// Waits until all writes are archived, and returns the name of that moment.
-    pub fn mark(&mut self) -> String {
+    pub(crate) fn mark(&mut self) -> String {
         let name = self.order_mark();
         await_that(|| self.site.ctl("archive list @archive", true).contains(&format!(" {name}\n")));
         name
     }
 
-    pub fn changes(&self, flags: &str) -> Vec<Json> {
+    pub(crate) fn changes(&self, flags: &str) -> Vec<Json> {
         let said = self.site.ctl(format!("changes @archive {flags}").trim(), true);
         said.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     /// Seals the archive after the last change, as a forced promotion does.
-    pub fn seal(&self, last: &Json) {
+    pub(crate) fn seal(&self, last: &Json) {
         let seal = json!({"cut": last["cut"], "time_ms": last["time_ms"], "by": 1});
         std::fs::write(self.site.path("seal"), seal.to_string()).unwrap();
         std::fs::rename(self.site.path("seal"), self.site.path("archive/seal")).unwrap();
     }
 
     /// Makes a second base backup, and deletes all history before it.
-    pub fn expire_history(&mut self) {
+    pub(crate) fn expire_history(&mut self) {
         self.mark();
         self.run("ARCHIVE BASE");
         self.client.await_reply("INFO archive", "archive_bases:2").unwrap();
@@ -122,13 +122,13 @@ impl Source {
         });
     }
 
-    pub fn command(&self, words: &str) -> Command {
+    pub(crate) fn command(&self, words: &str) -> Command {
         let mut command = Command::new(ctl_binary().unwrap());
         give_key(&mut command).args(self.site.expand(words).split_whitespace());
         command
     }
 
-    pub fn spawn(&self, words: &str) -> Tool {
+    pub(crate) fn spawn(&self, words: &str) -> Tool {
         let ((reader, writer), (sender, lines)) = (std::io::pipe().unwrap(), channel());
         let child = self.command(words).stdout(writer.try_clone().unwrap()).stderr(writer).spawn();
         let mut output = BufReader::new(reader).lines().map_while(Result::ok);
@@ -145,7 +145,7 @@ impl Source {
 impl Tool {
     /// Returns the output up to a line with this part.
     #[track_caller]
-    pub fn await_line(&self, part: &str) -> String {
+    pub(crate) fn await_line(&self, part: &str) -> String {
         let (began, mut said) = (Instant::now(), String::new());
         while !said.contains(part) {
             said += &self.1.recv_timeout(WAIT_MAX.saturating_sub(began.elapsed())).expect(part);
@@ -154,18 +154,18 @@ impl Tool {
     }
 
     /// The output that has not been awaited.
-    pub fn said(&self) -> String {
+    pub(crate) fn said(&self) -> String {
         self.1.try_iter().collect()
     }
 
     #[track_caller]
-    pub fn ends(mut self, code: i32, part: &str) {
+    pub(crate) fn ends(mut self, code: i32, part: &str) {
         self.await_line(part);
         await_that(|| self.0.try_wait().unwrap().is_some());
         assert_eq!(self.0.wait().unwrap().code(), Some(code));
     }
 
-    pub fn signal(&self, signal: rustix::process::Signal) {
+    pub(crate) fn signal(&self, signal: rustix::process::Signal) {
         rustix::process::kill_process(rustix::process::Pid::from_child(&self.0), signal).unwrap();
     }
 }

@@ -22,7 +22,7 @@ fn info(client: &mut Client) -> HashMap<String, String> {
     fields.map(|(name, value)| (name.into(), value.into())).collect()
 }
 
-pub fn figure(client: &mut Client, name: &str) -> u64 {
+pub(crate) fn figure(client: &mut Client, name: &str) -> u64 {
     info(client)[name].parse().unwrap()
 }
 

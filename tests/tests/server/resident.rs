@@ -13,7 +13,7 @@ fn start(directory: &tempfile::TempDir, flags: &str) -> (Server, Client) {
     (server, client)
 }
 
-pub fn pipeline(client: &mut Client, commands: impl Iterator<Item = String>) -> Vec<Value> {
+pub(crate) fn pipeline(client: &mut Client, commands: impl Iterator<Item = String>) -> Vec<Value> {
     let commands: Vec<_> = commands.map(|it| encode(&it.split(' ').collect::<Vec<_>>())).collect();
     let mut replies = Vec::new();
     for batch in commands.chunks(200) {

@@ -25,7 +25,7 @@ impl Random {
         ((u128::from(self.next()) * u128::from(end)) >> 64) as u64
     }
 
-    pub fn within(&mut self, (min, max): (u64, u64)) -> u64 {
+    pub(crate) fn within(&mut self, (min, max): (u64, u64)) -> u64 {
         min + self.below(max - min + 1)
     }
 

@@ -117,7 +117,7 @@ pub struct Outputs {
 
 impl Outputs {
     /// A long run must not end with nowhere to put its results.
-    pub fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         for path in [&self.json, &self.csv, &self.html].into_iter().flatten() {
             let failure = || format!("cannot write {}", path.display());
             let folder = std::path::absolute(path).with_context(failure)?.with_file_name("");
@@ -144,7 +144,7 @@ pub enum Rate {
 
 const COUNTS: [(&str, f64); 3] = [("", 1.0), ("k", 1e3), ("m", 1e6)];
 
-pub fn parse_count(text: &str) -> Result<u64, &'static str> {
+pub(crate) fn parse_count(text: &str) -> Result<u64, &'static str> {
     let count = quantity(text, &COUNTS).filter(|it| (it - it.round()).abs() < 1e-3);
     count.map(|it| it.round() as u64).ok_or("a count is a whole number such as 500, 20k or 1.5m")
 }
@@ -154,7 +154,7 @@ fn parse_up_to<const MOST: u32>(text: &str) -> Result<u32, String> {
     count.ok_or_else(|| format!("it must be from 1 to {MOST}"))
 }
 
-pub fn parse_share(text: &str) -> Result<f64, &'static str> {
+pub(crate) fn parse_share(text: &str) -> Result<f64, &'static str> {
     let share = text.trim().parse().ok().or(quantity(text, &[("%", 1.0)]).map(|it| it / 100.0));
     let share = share.filter(|it| *it > 0.0 && *it < 1.0);
     share.ok_or("a share lies between 0 and 1, and looks like 0.2 or 20%")
@@ -178,7 +178,7 @@ pub fn parse_time(text: &str) -> Result<Duration, &'static str> {
 }
 
 /// A number that is not negative, times the factor of its unit.
-pub fn quantity(text: &str, units: &[(&str, f64)]) -> Option<f64> {
+pub(crate) fn quantity(text: &str, units: &[(&str, f64)]) -> Option<f64> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (_, factor) =

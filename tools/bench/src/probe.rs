@@ -19,20 +19,20 @@ use crate::routes::Node;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
-pub enum Question {
+pub(crate) enum Question {
     /// INFO and `appendfsync`, with this timeout.
     First(Duration),
     Info,
     InfoAndSlots,
 }
 
-pub struct Answer {
+pub(crate) struct Answer {
     pub info: HashMap<String, String>,
     pub slots: Option<Value>,
 }
 
 /// Each question gets one answer, with `index`. The thread ends after the sender is dropped.
-pub fn start(
+pub(crate) fn start(
     index: usize,
     node: Node,
     access: Arc<Access>,

@@ -9,13 +9,13 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 
 const INVALID_RESP: &str = "the reply is not valid RESP";
 
-pub fn write_head(out: &mut Vec<u8>, type_byte: u8, count: usize) {
+pub(crate) fn write_head(out: &mut Vec<u8>, type_byte: u8, count: usize) {
     out.push(type_byte);
     out.extend_from_slice(itoa::Buffer::new().format(count).as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 
-pub fn write_word(out: &mut Vec<u8>, word: &[u8]) {
+pub(crate) fn write_word(out: &mut Vec<u8>, word: &[u8]) {
     write_head(out, b'$', word.len());
     out.extend_from_slice(word);
     out.extend_from_slice(b"\r\n");
@@ -152,7 +152,7 @@ impl Value {
         if let Value::Text(text) = self { text } else { "" }
     }
 
-    pub fn elements(&self) -> &[Value] {
+    pub(crate) fn elements(&self) -> &[Value] {
         if let Value::Array(elements) = self { elements } else { &[] }
     }
 }

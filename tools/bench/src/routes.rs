@@ -4,7 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use anyhow::{Context, Result};
 
-pub const SLOTS: usize = 16384;
+pub(crate) const SLOTS: usize = 16384;
 
 /// CRC-16/XMODEM of each byte.
 const CRC: [u16; 256] = {
@@ -18,7 +18,7 @@ const CRC: [u16; 256] = {
 };
 
 #[derive(Clone, PartialEq, Eq)]
-pub struct Node {
+pub(crate) struct Node {
     pub address: SocketAddr,
     /// The name in its certificate.
     pub host: String,
@@ -26,7 +26,7 @@ pub struct Node {
 
 impl Node {
     /// `HOST:PORT` or `HOST`.
-    pub fn named(text: &str) -> Result<Node> {
+    pub(crate) fn named(text: &str) -> Result<Node> {
         let (host, port) = match text.trim().rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => (host, port),
             _ => (text.trim(), "6379"),
@@ -38,7 +38,7 @@ impl Node {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub struct Routes {
+pub(crate) struct Routes {
     /// None is ever removed.
     pub nodes: Vec<Node>,
     /// Each slot's node index; a single entry outside cluster mode.
@@ -49,7 +49,7 @@ pub struct Routes {
 
 impl Routes {
     /// The index of a node that node `reporter` reported. An empty host means its own host.
-    pub fn learn(&mut self, reporter: usize, host: &str, port: &str) -> Result<usize> {
+    pub(crate) fn learn(&mut self, reporter: usize, host: &str, port: &str) -> Result<usize> {
         let reporter = &self.nodes[reporter];
         let address = match host.trim_matches(['[', ']']) {
             "" | "?" => SocketAddr::new(reporter.address.ip(), port.parse()?),
@@ -60,27 +60,27 @@ impl Routes {
     }
 
     /// The index of a node, which is added if it is new.
-    pub fn place_of(&mut self, node: &Node) -> usize {
+    pub(crate) fn place_of(&mut self, node: &Node) -> usize {
         self.nodes.iter().position(|known| known.address == node.address).unwrap_or_else(|| {
             self.nodes.push(node.clone());
             self.nodes.len() - 1
         })
     }
 
-    pub fn assign(&mut self, slot: usize, node: usize) {
+    pub(crate) fn assign(&mut self, slot: usize, node: usize) {
         self.owners.resize(SLOTS, self.owners[0]);
         self.owners[slot % SLOTS] = node;
     }
 
     /// For each node, whether it has a slot.
-    pub fn in_use(&self) -> Vec<bool> {
+    pub(crate) fn in_use(&self) -> Vec<bool> {
         let mut in_use = vec![false; self.nodes.len()];
         self.owners.iter().for_each(|owner| in_use[*owner] = true);
         in_use
     }
 }
 
-pub fn slot_of(key: &[u8]) -> usize {
+pub(crate) fn slot_of(key: &[u8]) -> usize {
     let tag = memchr::memchr(b'{', key).and_then(|open| {
         let rest = &key[open + 1..];
         Some(&rest[..memchr::memchr(b'}', rest).filter(|length| *length > 0)?])

@@ -31,7 +31,7 @@ const INTERVAL_NS_MIN: u64 = 100_000_000;
 /// Maximum total operations in flight, at about 100 bytes each.
 const IN_FLIGHT_MAX: u64 = 10_000_000;
 
-pub fn run(options: &Options) -> Result<Run> {
+pub(crate) fn run(options: &Options) -> Result<Run> {
     let workload = Workload::new(options)?;
     check(options, &workload)?;
     let access_with = |scripts: &[String]| -> Result<_> {

@@ -22,7 +22,7 @@ const PERIOD_NS: u64 = 100_000_000;
 const SEARCH_PERIOD: Duration = Duration::from_millis(10);
 
 /// A node that is silent this long counts as down until it replies.
-pub const SILENCE_NS: u64 = 100_000_000;
+pub(crate) const SILENCE_NS: u64 = 100_000_000;
 
 /// How long startup waits for other nodes after the first reply.
 const START_NS: u64 = 1_000_000_000;
@@ -30,7 +30,7 @@ const START_NS: u64 = 1_000_000_000;
 /// Events of one kind within this time are merged, such as checkpoints of several shards.
 const MERGE_WINDOW_NS: u64 = 1_000_000_000;
 
-pub struct Watcher {
+pub(crate) struct Watcher {
     pub routes: Routes,
     pub server: Server,
     pub events: Vec<Seen>,
@@ -51,14 +51,14 @@ pub struct Watcher {
 
 /// The leader's self-description at startup.
 #[derive(Default)]
-pub struct Server {
+pub(crate) struct Server {
     /// With its version.
     pub name: String,
     pub durability: Option<String>,
     pub cores: Option<usize>,
 }
 
-pub struct Seen {
+pub(crate) struct Seen {
     /// For a failover: the old leader's last reply as leader.
     pub from_ns: Option<u64>,
     pub at_ns: u64,
@@ -128,7 +128,7 @@ impl WatchedNode {
 
 impl Watcher {
     /// Fails unless some node accepts the connection.
-    pub fn start(at: &[String], access: Arc<Access>, timeout: Duration) -> Result<Watcher> {
+    pub(crate) fn start(at: &[String], access: Arc<Access>, timeout: Duration) -> Result<Watcher> {
         let mut routes = Routes { nodes: Vec::new(), owners: vec![0], abandoned: Vec::new() };
         for text in at {
             routes.place_of(&Node::named(text)?);
@@ -168,7 +168,7 @@ impl Watcher {
     }
 
     /// Sends due queries and handles one reply. Returns within [`SEARCH_PERIOD`].
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         let mut nodes = self.nodes.iter().zip(self.routes.in_use());
         let is_searching = nodes.any(|(node, is_used)| is_used && node.is_unreachable(now_ns()));
         let period_ns = if is_searching { SEARCH_PERIOD.as_nanos() as u64 } else { PERIOD_NS };

@@ -10,7 +10,7 @@ use crate::keys::{Distribution, Keys, Random, Zipf};
 use crate::load::template::{Filling, POOL_PLACES, Template};
 use crate::options::{Options, parse_count, parse_share, quantity};
 
-pub const PRESETS: &str = include_str!("presets.toml");
+pub(crate) const PRESETS: &str = include_str!("presets.toml");
 
 /// A key's number has twelve digits, and inserts need room.
 const KEYS_MAX: u64 = 100_000_000_000;
@@ -204,7 +204,7 @@ impl Workload {
     }
 
     /// The index of the operation that reads a key back.
-    pub fn checker(&self) -> usize {
+    pub(crate) fn checker(&self) -> usize {
         self.bounds.len() + 1
     }
 }

@@ -3,7 +3,7 @@
 //! - [`location`]: flags. [`fetcher`]: downloads. [`time`]: time formats.
 //! - [`orders`]: asks a server for marks, base backups and test restores.
 
-pub mod fetcher;
+pub(crate) mod fetcher;
 pub mod location;
 pub mod orders;
 pub mod time;

@@ -115,7 +115,7 @@ fn restart_obstacle(members: &Members, node: u64) -> Option<String> {
 }
 
 /// Why `node` must keep running, given the replies to NODES and NODES SHARDS.
-pub fn find_blocker(nodes: &str, shards: &str, node: u64) -> Option<String> {
+pub(crate) fn find_blocker(nodes: &str, shards: &str, node: u64) -> Option<String> {
     let node = node.to_string();
     let line_of = |number: &str| nodes.lines().find(|line| field(line, "node") == Some(number));
     // While leaders are together, NODES SHARDS lists learners as voters.

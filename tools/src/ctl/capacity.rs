@@ -18,7 +18,7 @@ use super::status::{Info, bytes};
 const SAMPLE_KEYS: usize = 256;
 
 /// The size of the keys that are to be sent.
-pub struct Demand {
+pub(super) struct Demand {
     tiering: Tiering,
     pub total_bytes: u64,
     movable_bytes: u64,
@@ -46,7 +46,7 @@ impl Default for Demand {
 }
 
 impl Demand {
-    pub fn add(&mut self, db: u16, entry: &Entry) {
+    pub(super) fn add(&mut self, db: u16, entry: &Entry) {
         let (total, movable) = self.tiering.footprint(entry);
         self.total_bytes += total as u64;
         self.movable_bytes += movable as u64;
@@ -64,7 +64,7 @@ impl Demand {
     }
 
     /// Describes why the keys cannot fit a database, beside those that it has.
-    pub fn shortage(&self, server: &Server) -> Result<Option<String>> {
+    pub(crate) fn shortage(&self, server: &Server) -> Result<Option<String>> {
         let seed = Info::parse(&command(server, &["INFO"])?);
         let nodes = reachable_members(server, &seed);
         let find = |new_share| nodes.iter().find_map(|it| self.shortage_at(it, &nodes, new_share));
@@ -130,7 +130,7 @@ impl Demand {
 }
 
 /// The keys that each running node has evicted, by the ID of its run.
-pub fn evictions(server: &Server) -> Result<BTreeMap<String, u64>> {
+pub(crate) fn evictions(server: &Server) -> Result<BTreeMap<String, u64>> {
     let nodes = reachable_members(server, &Info::parse(&command(server, &["INFO"])?));
     nodes.iter().map(|it| Ok((it.text("run_id")?.into(), it.number("evicted_keys")?))).collect()
 }
@@ -142,19 +142,19 @@ pub(super) fn evictions_since(server: &Server, before: &BTreeMap<String, u64>) -
 }
 
 /// The part of a database's `bytes` that a node holds, if they are spread evenly.
-pub fn share_of(info: &Info, bytes: u64) -> u64 {
+pub(crate) fn share_of(info: &Info, bytes: u64) -> u64 {
     let (held, all) = held_shards(info);
     bytes / all * held
 }
 
 /// The size of the whole database, judged by one node's shards.
-pub fn database_bytes(info: &Info) -> u64 {
+pub(crate) fn database_bytes(info: &Info) -> u64 {
     let (held, all) = held_shards(info);
     info.hot_and_cold_bytes().iter().sum::<u64>() / held.max(1) * all
 }
 
 /// Describes a node whose disk cannot take it from its present data to `total_bytes`.
-pub fn disk_shortage(info: &Info, total_bytes: u64) -> Option<String> {
+pub(crate) fn disk_shortage(info: &Info, total_bytes: u64) -> Option<String> {
     let added = total_bytes.saturating_sub(info.hot_and_cold_bytes().iter().sum());
     let needed =
         if info.has_tiering() { disk_bytes_min(0, added) } else { disk_bytes_min(added, 0) };

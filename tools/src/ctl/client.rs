@@ -25,7 +25,7 @@ const LINE_BYTES_MAX: u64 = 64 * 1024;
 const DEPTH_MAX: usize = 8;
 pub(super) const CLOSED: &str = "the server closed the connection";
 
-pub const UNEXPECTED: &str = "the server's reply has an unexpected form";
+pub(crate) const UNEXPECTED: &str = "the server's reply has an unexpected form";
 
 pub(super) const PASSWORD_REQUIRED: &str =
     "the server requires a password: give --password, or QUORING_PASSWORD";
@@ -411,7 +411,7 @@ impl Write for TimedStream {
     }
 }
 
-pub fn check_silence(last_received: Instant) -> io::Result<()> {
+pub(crate) fn check_silence(last_received: Instant) -> io::Result<()> {
     check_timeout(last_received.elapsed(), IDLE_TIMEOUT)
 }
 

@@ -15,7 +15,7 @@ pub struct Standing {
 }
 
 /// `None` for a standalone server.
-pub fn standing(info: &Fields) -> Option<Standing> {
+pub(crate) fn standing(info: &Fields) -> Option<Standing> {
     let field = |name: &str| info.get(name).map(String::as_str);
     let (local_node, leader) = (field("quoring_node")?, field("quoring_leader")?);
     let peers: Vec<Fields> = (0..)

@@ -79,7 +79,7 @@ pub(super) struct Console {
 }
 
 impl Console {
-    pub fn bind(options: &Options, server: Server) -> Result<Console> {
+    pub(super) fn bind(options: &Options, server: Server) -> Result<Console> {
         let Options { listen, allow_host, addresses } = options;
         ensure!(
             listen.ip().is_loopback() || !allow_host.is_empty(),
@@ -100,12 +100,12 @@ impl Console {
         Ok(Console { signals, runtime, site, address })
     }
 
-    pub fn url(&self) -> String {
+    pub(super) fn url(&self) -> String {
         format!("http://{}/", self.address)
     }
 
     /// Returns false once the process is asked to stop.
-    pub fn serve_for(&mut self, time: Duration) -> bool {
+    pub(crate) fn serve_for(&mut self, time: Duration) -> bool {
         self.site.expire_sessions();
         let stop = std::future::poll_fn(|context| {
             let is_signalled = self.signals.iter_mut().any(|it| it.poll_recv(context).is_ready());

@@ -20,7 +20,7 @@ use super::{owner, parallel};
 const OPEN_FILES_MAX: usize = 32;
 
 #[derive(clap::Args, Default)]
-pub struct Destination {
+pub(crate) struct Destination {
     /// Create this data directory, for `quoring --dir`
     #[arg(long, value_name = "DIRECTORY")]
     pub dir: Option<PathBuf>,
@@ -29,13 +29,13 @@ pub struct Destination {
     pub shards: Option<u16>,
 }
 
-pub fn begin(path: &Path, key: &KeyFlags) -> Result<NewDirectory> {
+pub(crate) fn begin(path: &Path, key: &KeyFlags) -> Result<NewDirectory> {
     owner::write_as_owner_of(path)?;
     NewDirectory::begin(path, &key.settings()?).map_err(|error| anyhow!("{error}"))
 }
 
 /// All packers have the same number of shards.
-pub fn finish(
+pub(crate) fn finish(
     directory: NewDirectory,
     path: &Path,
     packers: Vec<Packer>,

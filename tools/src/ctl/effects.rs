@@ -13,7 +13,7 @@ use replication::release::Transaction;
 use replication::release::resolve::Content;
 
 /// Describes a log record's content: a control record, or an entry's transaction and effects.
-pub fn describe_content(content: &Content<&[u8]>, shown_bytes_max: usize) -> Vec<String> {
+pub(crate) fn describe_content(content: &Content<&[u8]>, shown_bytes_max: usize) -> Vec<String> {
     match content {
         Content::Void { from } => vec![format!("entries from {} on are cut", from.0)],
         Content::Marker => vec!["what is before is decided, and its leader serves".into()],

@@ -71,7 +71,7 @@ impl KeyFlags {
     }
 
     /// The data keys of a directory; none for an unencrypted one.
-    pub fn unlock(&self, directory: &Path) -> Result<Keyring> {
+    pub(crate) fn unlock(&self, directory: &Path) -> Result<Keyring> {
         storage::keys::unlock(directory, &self.settings()?).map_err(Error::msg)
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct Failover {
 
 impl Failover {
     /// Fails at once if `server` does not answer, since its address may be wrong.
-    pub fn open(server: &Server) -> Result<Failover> {
+    pub(super) fn open(server: &Server) -> Result<Failover> {
         let info = Info::parse(&command(server, &["INFO"])?);
         if let Some(work) = info.unfinished_work().filter(|_| loading::greeting().is_none()) {
             bail!(loading::advice(work));
@@ -45,24 +45,24 @@ impl Failover {
     }
 
     /// For work that detects lost writes by itself.
-    pub fn allowing_lossy_restarts(self) -> Failover {
+    pub(crate) fn allowing_lossy_restarts(self) -> Failover {
         Failover { volatile_run: None, ..self }
     }
 
     /// Changes the credentials of later connections.
-    pub fn log_in_as(&mut self, user: &str, password: &str) {
+    pub(crate) fn log_in_as(&mut self, user: &str, password: &str) {
         for server in &mut self.servers {
             server.user = Some(user.into());
             server.password = Some(password.into());
         }
     }
 
-    pub fn server(&self) -> &Server {
+    pub(super) fn server(&self) -> &Server {
         &self.servers[0]
     }
 
     /// Runs `work` until it succeeds or fails permanently. Its I/O errors count as the server's.
-    pub fn retry<T>(&mut self, mut work: impl FnMut(&Server) -> Result<T>) -> Result<T> {
+    pub(super) fn retry<T>(&mut self, mut work: impl FnMut(&Server) -> Result<T>) -> Result<T> {
         loop {
             match work(self.server()) {
                 Ok(value) => {
@@ -75,7 +75,7 @@ impl Failover {
     }
 
     /// As [`Failover::retry`]. A closed `out` is not mistaken for a lost connection.
-    pub fn retry_printing<T>(
+    pub(crate) fn retry_printing<T>(
         &mut self,
         out: &mut impl Write,
         mut work: impl FnMut(&Server, &mut Vec<u8>) -> Result<T>,
@@ -86,12 +86,12 @@ impl Failover {
         outcome
     }
 
-    pub fn on_progress(&mut self) {
+    pub(crate) fn on_progress(&mut self) {
         self.outage = None;
     }
 
     /// Waits for a node at which to try again. Its own errors are never transient.
-    pub fn recover(&mut self, error: &Error) -> Result<()> {
+    pub(super) fn recover(&mut self, error: &Error) -> Result<()> {
         ensure!(is_transient(error), "{error:#}");
         let refusal = refusal_of(error).unwrap_or_default();
         let redirect = refusal.strip_prefix("MOVED ").and_then(|it| it.split_once(' '));

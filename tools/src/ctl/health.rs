@@ -10,7 +10,7 @@ use super::status::{Info, bytes, duration};
 const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Problem {
+pub(super) enum Problem {
     /// The node or its cluster has no leader with a majority, or is still starting.
     NotServing,
     WritesRefused,
@@ -43,20 +43,20 @@ pub enum Problem {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
+pub(super) enum Severity {
     /// `status` exits with 1.
     Failure,
     Warning,
     Notice,
 }
 
-pub struct Finding {
+pub(super) struct Finding {
     pub problem: Problem,
     pub detail: String,
 }
 
 impl Problem {
-    pub fn severity(self) -> Severity {
+    pub(crate) fn severity(self) -> Severity {
         use Problem::*;
         match self {
             NotServing | WritesRefused | CheckpointsFail | RestartWouldFail | RehearsalFailed
@@ -79,12 +79,12 @@ impl Problem {
 }
 
 /// All findings of one node.
-pub fn findings(info: &Info) -> Vec<Finding> {
+pub(crate) fn findings(info: &Info) -> Vec<Finding> {
     node_findings(info).into_iter().chain(database_findings(info)).collect()
 }
 
 /// What concerns this node alone.
-pub fn node_findings(info: &Info) -> Vec<Finding> {
+pub(crate) fn node_findings(info: &Info) -> Vec<Finding> {
     let text = |name| info.text(name).unwrap_or_default();
     let number = |name| info.number(name).unwrap_or(0);
     let is_near = |used, max| number(max) > 0 && number(used) as f64 > number(max) as f64 * 0.9;
@@ -153,7 +153,7 @@ fn far_over_limit(info: &Info) -> Option<Finding> {
     Some(finding(Problem::FarOverMemoryLimit, detail))
 }
 
-pub fn lost_events(info: &Info) -> Option<Finding> {
+pub(crate) fn lost_events(info: &Info) -> Option<Finding> {
     let count = info.number("event_stream_lost_events").ok().filter(|count| *count > 0)?;
     let detail = format!(
         "event streams have lost {count} events at node {}: check their consumers and \
@@ -185,7 +185,7 @@ fn tiering_findings(info: &Info) -> impl Iterator<Item = Finding> {
 }
 
 /// Finds nodes that must hold in memory what others have moved to disk.
-pub fn uneven_tiering<'a>(nodes: impl Iterator<Item = (u64, &'a Info)>) -> Option<Finding> {
+pub(crate) fn uneven_tiering<'a>(nodes: impl Iterator<Item = (u64, &'a Info)>) -> Option<Finding> {
     let (on, off): (Vec<_>, Vec<_>) = nodes.partition(|(_, info)| info.has_tiering());
     let (cold, _) = on.iter().find(|(_, info)| info.has_cold_values())?;
     let off = off.iter().map(|(node, _)| format!("node {node}")).reduce(|a, b| a + ", " + &b)?;
@@ -210,7 +210,7 @@ fn cores_without_shards(info: &Info) -> Option<Finding> {
 }
 
 /// What concerns the whole database. The leader's view is the most current.
-pub fn database_findings(info: &Info) -> Vec<Finding> {
+pub(crate) fn database_findings(info: &Info) -> Vec<Finding> {
     let has_gaps = info.number("archive_gaps").is_ok_and(|count| count > 0);
     let gaps =
         has_gaps.then(|| finding(Problem::ArchiveHasGaps, "some periods cannot be restored"));
@@ -223,7 +223,7 @@ pub fn database_findings(info: &Info) -> Vec<Finding> {
 }
 
 /// Why writes are refused, if they are. Older servers do not report it.
-pub fn write_refusal(info: &Info) -> Option<Finding> {
+pub(crate) fn write_refusal(info: &Info) -> Option<Finding> {
     let number = |name| info.number(name).unwrap_or_default();
     let refused = |detail| Some(finding(Problem::WritesRefused, detail));
     let not_serving = |detail| Some(finding(Problem::NotServing, detail));
@@ -260,7 +260,7 @@ pub fn write_refusal(info: &Info) -> Option<Finding> {
 }
 
 /// `None` if recent writes can be restored.
-pub fn archive_problem(info: &Info) -> Option<Finding> {
+pub(crate) fn archive_problem(info: &Info) -> Option<Finding> {
     let text = |name| info.text(name).unwrap_or_default();
     let lag = text("archive_lag_seconds");
     // Older servers do not judge their lag.
@@ -285,7 +285,7 @@ pub fn archive_problem(info: &Info) -> Option<Finding> {
 }
 
 /// `None` for a primary.
-pub fn standby_state(info: &Info) -> Option<Finding> {
+pub(crate) fn standby_state(info: &Info) -> Option<Finding> {
     let text = |name| info.text(name).unwrap_or_default();
     let lag_s = text("standby_lag_seconds").parse().ok().filter(|lag_s: &f64| *lag_s >= 0.0);
     let lag = lag_s.map_or("nothing applied yet".into(), |it| format!("lag {it:.1} s"));

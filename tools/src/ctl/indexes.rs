@@ -9,7 +9,7 @@ use engine::system::Records;
 use super::client::{Link, Server};
 
 /// Creates the archived indexes and aliases that the server lacks. Adds synonyms and dictionaries.
-pub fn restore(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
+pub(super) fn restore(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
     restore_except(records, |_| false, server, out)
 }
 
@@ -25,7 +25,11 @@ pub(super) fn restore_except(
     run_all(commands, server, out)
 }
 
-pub fn run_all(commands: Vec<Vec<&[u8]>>, server: &Server, out: &mut impl Write) -> Result<()> {
+pub(super) fn run_all(
+    commands: Vec<Vec<&[u8]>>,
+    server: &Server,
+    out: &mut impl Write,
+) -> Result<()> {
     let mut link = None;
     for args in commands {
         let link = match &mut link {
@@ -45,7 +49,7 @@ pub fn run_all(commands: Vec<Vec<&[u8]>>, server: &Server, out: &mut impl Write)
 }
 
 /// False if the name exists.
-pub fn create(link: &mut Link, args: &[impl AsRef<[u8]>]) -> Result<bool> {
+pub(super) fn create(link: &mut Link, args: &[impl AsRef<[u8]>]) -> Result<bool> {
     match link.ask(args) {
         Err(why) if format!("{why:#}").ends_with("already exists") => Ok(false),
         reply => reply.map(|_| true),

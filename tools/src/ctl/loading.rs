@@ -24,7 +24,7 @@ static IS_LOADER: AtomicBool = AtomicBool::new(false);
 
 /// When a work closes its database. It always continues its own earlier attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Closes {
+pub(super) enum Closes {
     /// It adds to whatever is there, perhaps beside applications.
     OnlyIfClosed,
     IfEmpty,
@@ -34,29 +34,29 @@ pub enum Closes {
 
 /// The state of the target, as one run of a command has found or made it.
 #[derive(Default)]
-pub struct Loading {
+pub(super) struct Loading {
     is_closed: bool,
     was_open: bool,
 }
 
 /// Lets the later connections of this process use an incomplete database.
-pub fn act_as_loader() {
+pub(crate) fn act_as_loader() {
     IS_LOADER.store(true, Ordering::Relaxed);
 }
 
 /// The command that follows the login of a loader. Every user may send it.
-pub fn greeting() -> Option<[&'static str; 4]> {
+pub(super) fn greeting() -> Option<[&'static str; 4]> {
     IS_LOADER.load(Ordering::Relaxed).then_some(["HELLO", "2", "SETNAME", LOADER_NAME])
 }
 
 /// The work that keeps a database closed.
-pub fn unfinished_work(server: &Server) -> Result<Option<String>> {
+pub(crate) fn unfinished_work(server: &Server) -> Result<Option<String>> {
     let info = Info::parse(&command(server, &["INFO", "server"])?);
     Ok(info.unfinished_work().map(String::from))
 }
 
 /// The name that the server stores for a work. A long name keeps its end.
-pub fn work_name(work: &str) -> String {
+pub(crate) fn work_name(work: &str) -> String {
     let escape = |it: char| match it {
         ' '..='~' => it.to_string(),
         _ => it.escape_default().to_string(),
@@ -65,12 +65,12 @@ pub fn work_name(work: &str) -> String {
     name[name.len().saturating_sub(WORK_BYTES_MAX)..].into()
 }
 
-pub fn advice(work: &str) -> String {
+pub(super) fn advice(work: &str) -> String {
     let state = if work == AWAITED_RESTORE { "awaits a restore" } else { "is incomplete" };
     format!("the database {state}, and {}", consequence(work))
 }
 
-pub fn consequence(work: &str) -> String {
+pub(crate) fn consequence(work: &str) -> String {
     match work {
         AWAITED_RESTORE => {
             "applications get LOADING. Run quoring-ctl restore, or send LOADING END \
@@ -86,7 +86,7 @@ pub fn consequence(work: &str) -> String {
 
 impl Loading {
     /// Call before the first write.
-    pub fn begin(target: &mut Failover, work: &str, closes: Closes) -> Result<Loading> {
+    pub(super) fn begin(target: &mut Failover, work: &str, closes: Closes) -> Result<Loading> {
         let (work, earlier) = (work_name(work), target.retry(unfinished_work)?);
         let was_open = earlier.is_none();
         if earlier.as_ref() == Some(&work) {
@@ -116,12 +116,12 @@ impl Loading {
         Ok(loading)
     }
 
-    pub fn is_closed(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.is_closed
     }
 
     /// Opens the database. Call once all data has arrived.
-    pub fn end(self, target: &mut Failover) -> Result<()> {
+    pub(super) fn end(self, target: &mut Failover) -> Result<()> {
         match self.is_closed {
             true => target.retry(|server| command(server, &["LOADING", "END"]).map(drop)),
             false => Ok(()),
@@ -129,7 +129,7 @@ impl Loading {
     }
 
     /// After a failure: opens the database only if this run has closed it, and has left it empty.
-    pub fn abandon(self, server: &Server) {
+    pub(crate) fn abandon(self, server: &Server) {
         let is_untouched = || self.was_open && has_keys(server).is_ok_and(|has_keys| !has_keys);
         if self.is_closed && !(is_untouched() && command(server, &["LOADING", "END"]).is_ok()) {
             eprintln!(
@@ -140,7 +140,7 @@ impl Loading {
     }
 
     /// Ends or abandons the work, according to its outcome.
-    pub fn conclude<T>(self, target: &mut Failover, outcome: Result<T>) -> Result<T> {
+    pub(crate) fn conclude<T>(self, target: &mut Failover, outcome: Result<T>) -> Result<T> {
         match outcome {
             Ok(_) => self.end(target)?,
             Err(_) => self.abandon(target.server()),

@@ -9,7 +9,7 @@ use super::client::{Link, Server, UNEXPECTED, Value, command};
 use super::status::Info;
 
 /// A CLUSTER SLOTS reply, which may already be stale.
-pub struct Masters {
+pub(crate) struct Masters {
     /// The distinct leaders, with the credentials of the queried server.
     pub servers: Vec<Server>,
     /// The first slot of each range, in ascending order, with the index of its server.
@@ -17,12 +17,12 @@ pub struct Masters {
 }
 
 /// Whether each shard has a leader of its own.
-pub fn are_spread(server: &Server) -> Result<bool> {
+pub(crate) fn are_spread(server: &Server) -> Result<bool> {
     Ok(Info::parse(&command(server, &["INFO", "replication"])?).is_spread())
 }
 
 /// Fails unless one node leads all shards, for work that needs all keys at one node.
-pub fn require_together(server: &Server, work: &str) -> Result<()> {
+pub(crate) fn require_together(server: &Server, work: &str) -> Result<()> {
     ensure!(
         !are_spread(server)?,
         "{work} needs leaders together, and they are spread. Run quoring-ctl leaders together \
@@ -32,7 +32,7 @@ pub fn require_together(server: &Server, work: &str) -> Result<()> {
 }
 
 impl Masters {
-    pub fn ask(server: &Server) -> Result<Masters> {
+    pub(crate) fn ask(server: &Server) -> Result<Masters> {
         let slots = Link::open(server)?.ask(&["CLUSTER", "SLOTS"]).context("CLUSTER SLOTS")?;
         let mut masters = Masters { servers: Vec::new(), ranges: Vec::new() };
         for range in slots.items()? {
@@ -60,16 +60,16 @@ impl Masters {
     }
 
     /// One server for all keys.
-    pub fn alone(server: &Server) -> Masters {
+    pub(crate) fn alone(server: &Server) -> Masters {
         Masters { servers: vec![server.clone()], ranges: vec![(0, 0)] }
     }
 
     /// An index into `servers`.
-    pub fn place_of_key(&self, key: &[u8]) -> usize {
+    pub(crate) fn place_of_key(&self, key: &[u8]) -> usize {
         if self.servers.len() == 1 { 0 } else { self.place_of_slot(slot_of(key)) }
     }
 
-    pub fn place_of_slot(&self, slot: u16) -> usize {
+    pub(crate) fn place_of_slot(&self, slot: u16) -> usize {
         self.ranges[self.ranges.partition_point(|(first, _)| *first <= slot) - 1].1
     }
 }

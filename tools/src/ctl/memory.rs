@@ -87,7 +87,7 @@ impl MemoryFlags {
 impl Space {
     /// Requires consent if the plan's base does not fit the disk. With `has_copy`, an uncompressed
     /// copy must fit too. The catalogue does not have the size of later writes.
-    pub fn check_plan(
+    pub(crate) fn check_plan(
         &self,
         store: &dyn ObjectStore,
         plan: &Plan,
@@ -114,7 +114,7 @@ impl Space {
     }
 
     /// Fails once values have filled the disk, since all further ones would stay in memory.
-    pub fn check_not_full(&self) -> Result<()> {
+    pub(crate) fn check_not_full(&self) -> Result<()> {
         let used_bytes = self.settings.tiering.store.as_ref().map_or(0, |it| it.usage().file_bytes);
         match self.volume().filter(|(_, free_bytes)| used_bytes > 0 && *free_bytes < FULL_BYTES) {
             Some((folder, free_bytes)) => Err(anyhow!(
@@ -143,21 +143,21 @@ fn compression_ratio(store: &dyn ObjectStore, plan: &Plan) -> archive::Result<f6
 }
 
 impl DataFile {
-    pub fn writer(&mut self) -> &mut dyn Write {
+    pub(super) fn writer(&mut self) -> &mut dyn Write {
         match self {
             DataFile::Plain(file) => file,
             DataFile::Scratch(file) => file,
         }
     }
 
-    pub fn size_bytes(&self) -> io::Result<u64> {
+    pub(super) fn size_bytes(&self) -> io::Result<u64> {
         match self {
             DataFile::Plain(file) => Ok(file.metadata()?.len()),
             DataFile::Scratch(file) => Ok(file.size_bytes()),
         }
     }
 
-    pub fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+    pub(super) fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
         match self {
             DataFile::Plain(file) => file.read_exact_at(into, offset),
             DataFile::Scratch(file) => file.read_exact_at(into, offset),

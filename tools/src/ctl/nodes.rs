@@ -25,7 +25,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a command and prints the reply. Retries during a membership or leader change.
-pub fn tell(server: &Server, args: &[&str], out: &mut impl Write) -> Result<bool> {
+pub(crate) fn tell(server: &Server, args: &[&str], out: &mut impl Write) -> Result<bool> {
     let reply = wait_until(RETRY_INTERVAL, |waited| match command(server, args) {
         Err(why)
             if RefusalKind::Busy.is_in(&why.root_cause().to_string()) && waited < RETRY_TIMEOUT =>

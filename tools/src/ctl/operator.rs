@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Asks at a terminal. Elsewhere the answer is yes, so that scripts go on working.
-pub fn confirm(question: &str) -> Result<bool> {
+pub(crate) fn confirm(question: &str) -> Result<bool> {
     if !has_terminal() {
         return Ok(true);
     }
@@ -18,7 +18,7 @@ pub fn confirm(question: &str) -> Result<bool> {
 }
 
 /// For a step that does harm unless it is meant. It needs `--yes`, or an answer at a terminal.
-pub fn require_consent(has_yes_flag: bool, harm: &str) -> Result<()> {
+pub(crate) fn require_consent(has_yes_flag: bool, harm: &str) -> Result<()> {
     ensure!(
         has_yes_flag || has_terminal() && confirm(&format!("warning: {harm}. Continue?"))?,
         "{harm}. The command is refused; --yes overrides that"
@@ -33,10 +33,10 @@ fn has_terminal() -> bool {
 /// Records SIGINT, SIGTERM and SIGHUP, which then no longer end the process. The default never
 /// records any.
 #[derive(Clone, Default)]
-pub struct Interrupt(Arc<AtomicBool>);
+pub(super) struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    pub fn catch() -> Result<Interrupt> {
+    pub(super) fn catch() -> Result<Interrupt> {
         let interrupt = Interrupt::default();
         let Interrupt(flag) = interrupt.clone();
         let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
@@ -47,13 +47,13 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    pub fn has_come(&self) -> bool {
+    pub(crate) fn has_come(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// At a terminal, lets Ctrl-C print `hint` before it ends the process.
-pub fn hint_at_interrupt(hint: &'static str) -> Result<()> {
+pub(crate) fn hint_at_interrupt(hint: &'static str) -> Result<()> {
     if !has_terminal() {
         return Ok(());
     }

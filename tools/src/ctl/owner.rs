@@ -9,7 +9,7 @@ use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 /// If root, switches this thread and those it later spawns to the directory's owner.
-pub fn write_as_owner_of(directory: &Path) -> Result<()> {
+pub(crate) fn write_as_owner_of(directory: &Path) -> Result<()> {
     // The caller reports problems with the directory.
     let Ok(metadata) = std::fs::metadata(directory) else { return Ok(()) };
     if !geteuid().is_root() || metadata.uid() == 0 {

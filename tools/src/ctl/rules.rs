@@ -15,7 +15,7 @@ use super::operator::require_consent;
 use super::status::Info;
 
 /// Requires consent if a rule connects two of `shard_count` shards.
-pub fn check_within_shards(server: &Server, info: &Info, shard_count: usize) -> Result<()> {
+pub(crate) fn check_within_shards(server: &Server, info: &Info, shard_count: usize) -> Result<()> {
     if !info.is_spread() && !may_have_rules(info) {
         return Ok(());
     }
@@ -35,7 +35,7 @@ pub fn check_within_shards(server: &Server, info: &Info, shard_count: usize) -> 
 }
 
 /// Warns of each rule of the restored keys that is not in force at the server.
-pub fn report_missing<'e>(
+pub(crate) fn report_missing<'e>(
     keys: impl Iterator<Item = (u16, &'e Entry)>,
     server: &Server,
     out: &mut impl Write,
@@ -76,7 +76,7 @@ fn find_crossing(server: &Server, shard_count: usize) -> Result<Option<String>> 
     find(link, databases, |source, destination| shard_of(source) != shard_of(destination))
 }
 
-pub fn find_any(mut link: Link) -> Result<Option<String>> {
+pub(crate) fn find_any(mut link: Link) -> Result<Option<String>> {
     let info = Info::parse(&link.ask(&["INFO", "keyspace"])?.text()?);
     find(link, info.databases(), |_, _| true)
 }

@@ -261,93 +261,93 @@ pub(super) struct Info {
 }
 
 impl Info {
-    pub fn parse(text: &str) -> Info {
+    pub(super) fn parse(text: &str) -> Info {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         Info { fields: fields.map(|(name, value)| (name.into(), value.into())).collect() }
     }
 
-    pub fn fields(&self) -> &HashMap<String, String> {
+    pub(super) fn fields(&self) -> &HashMap<String, String> {
         &self.fields
     }
 
     /// The same on all nodes of a cluster. Without a data directory it changes at each start.
-    pub fn data_id(&self) -> Result<&str> {
+    pub(crate) fn data_id(&self) -> Result<&str> {
         let id = self.text("master_replid")?;
         if id.bytes().all(|digit| digit == b'0') { self.text("run_id") } else { Ok(id) }
     }
 
     /// Whether the node has started without data, and belongs to no cluster yet.
-    pub fn awaits_cluster(&self) -> bool {
+    pub(crate) fn awaits_cluster(&self) -> bool {
         self.text("quoring_waits_for").is_ok_and(|why| RefusalKind::AwaitsCluster.is_in(why))
     }
 
     /// The restore or copy that keeps applications out.
-    pub fn unfinished_work(&self) -> Option<&str> {
+    pub(crate) fn unfinished_work(&self) -> Option<&str> {
         self.fields.get("quoring_unfinished").map(String::as_str)
     }
 
     /// Whether each shard has a leader of its own.
-    pub fn is_spread(&self) -> bool {
+    pub(super) fn is_spread(&self) -> bool {
         cluster::is_spread(&self.fields)
     }
 
-    pub fn has_tiering(&self) -> bool {
+    pub(crate) fn has_tiering(&self) -> bool {
         self.number("tiering_enabled").ok() == Some(1)
     }
 
-    pub fn has_cold_values(&self) -> bool {
+    pub(crate) fn has_cold_values(&self) -> bool {
         self.number("tiered_entries").is_ok_and(|count| count > 0)
     }
 
     /// The size of the data in memory, and of the values on disk.
-    pub fn hot_and_cold_bytes(&self) -> [u64; 2] {
+    pub(crate) fn hot_and_cold_bytes(&self) -> [u64; 2] {
         ["used_memory_dataset", "tiered_entries_bytes"].map(|name| self.number(name).unwrap_or(0))
     }
 
     /// Whether the data in memory exceeds `maxmemory` by more than a quarter.
-    pub fn is_far_over_limit(&self) -> bool {
+    pub(crate) fn is_far_over_limit(&self) -> bool {
         let [hot_bytes, _] = self.hot_and_cold_bytes();
         self.number("maxmemory").is_ok_and(|limit| (1..hot_bytes / 5 * 4).contains(&limit))
     }
 
-    pub fn has_event_streams(&self) -> bool {
+    pub(crate) fn has_event_streams(&self) -> bool {
         self.number("event_streams_enabled").ok() == Some(1)
     }
 
-    pub fn evicts(&self) -> bool {
+    pub(super) fn evicts(&self) -> bool {
         self.number("maxmemory").is_ok_and(|bytes| bytes > 0)
             && self.text("maxmemory_policy").is_ok_and(|policy| policy != "noeviction")
     }
 
-    pub fn text(&self, name: &str) -> Result<&str> {
+    pub(super) fn text(&self, name: &str) -> Result<&str> {
         let value = self.fields.get(name);
         value.map(String::as_str).with_context(|| {
             format!("the server's INFO has no {name}: use the quoring-ctl of the server's version")
         })
     }
 
-    pub fn number(&self, name: &str) -> Result<u64> {
+    pub(super) fn number(&self, name: &str) -> Result<u64> {
         let text = self.text(name)?;
         text.parse().with_context(|| format!("the server's INFO says {name}:{text}"))
     }
 
     /// The Unix second of the newest cut that this node has seen in its archive.
-    pub fn newest_cut_s(&self) -> Option<i64> {
+    pub(crate) fn newest_cut_s(&self) -> Option<i64> {
         self.text("archive_restorable").ok()?.rsplit('.').next()?.parse().ok()
     }
 
     /// The databases that have keys.
-    pub fn databases(&self) -> impl Iterator<Item = u16> {
+    pub(super) fn databases(&self) -> impl Iterator<Item = u16> {
         self.fields.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok())
     }
 
     /// Keys of all databases.
-    pub fn keys(&self) -> Result<u64> {
+    pub(super) fn keys(&self) -> Result<u64> {
         self.sum_of_databases("keys=")
     }
 
     /// Keys without a deadline.
-    pub fn lasting_keys(&self) -> Result<u64> {
+    pub(crate) fn lasting_keys(&self) -> Result<u64> {
         Ok(self.keys()?.saturating_sub(self.sum_of_databases("expires=")?))
     }
 

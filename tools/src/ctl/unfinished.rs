@@ -13,10 +13,10 @@ use super::status::Info;
 pub const MIGRATION: &str = "quoring-ctl:unfinished";
 
 /// A hash: for each restore its command, and the number of its cut (restore point).
-pub const RESTORES: &str = "quoring-ctl:unfinished-restores";
+pub(crate) const RESTORES: &str = "quoring-ctl:unfinished-restores";
 
 /// The prefix of the key in which a restore builds a large value.
-pub const STAGING: &str = "quoring-ctl:staging:";
+pub(crate) const STAGING: &str = "quoring-ctl:staging:";
 
 /// The ACL rules that let a user see the markers, and no other key.
 pub(super) const READ_RIGHTS: &str = "+exists +hkeys %R~quoring-ctl:unfinished*";
@@ -42,7 +42,7 @@ impl RestoreMarker<'_> {
     }
 
     /// The cut of an interrupted run of the same command.
-    pub fn interrupted_cut(&self) -> Result<Option<u64>> {
+    pub(crate) fn interrupted_cut(&self) -> Result<Option<u64>> {
         match query(self.server, &["HGET", RESTORES, &self.command])? {
             Value::Null => Ok(None),
             number => Ok(Some(number.number()? as u64)),
@@ -59,7 +59,7 @@ impl RestoreMarker<'_> {
     }
 }
 
-pub fn has_migration(server: &Server) -> Result<bool> {
+pub(crate) fn has_migration(server: &Server) -> Result<bool> {
     Ok(query(server, &["EXISTS", MIGRATION])? == Value::Text(b"1".into()))
 }
 

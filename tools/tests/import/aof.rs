@@ -5,7 +5,7 @@ use harness::client::encode;
 use crate::Target;
 use crate::redis::{Redis, WRITES, contents};
 
-pub fn commands(script: &str) -> Vec<u8> {
+pub(crate) fn commands(script: &str) -> Vec<u8> {
     script.split("; ").flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect()
 }
 

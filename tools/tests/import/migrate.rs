@@ -18,13 +18,13 @@ use crate::redis::{Process, Redis, WRITES, await_that, contents};
 
 const WIPE: &str = "--flush-target --yes-delete-live-data";
 
-pub struct Migration {
+pub(crate) struct Migration {
     process: Process,
     directory: TempDir,
 }
 
 impl Migration {
-    pub fn start(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
+    pub(crate) fn start(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
         let directory = TempDir::new().unwrap();
         let log = File::create(directory.path().join("log")).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_quoring-ctl"))
@@ -36,29 +36,29 @@ impl Migration {
         Migration { process: Process(child.unwrap()), directory }
     }
 
-    pub fn following(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
+    pub(crate) fn following(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
         let mut migration = Migration::start(from, to, flags);
         migration.await_line("following");
         migration
     }
 
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(self.directory.path().join("log")).unwrap()
     }
 
     #[track_caller]
-    pub fn await_line(&mut self, part: &str) {
+    pub(crate) fn await_line(&mut self, part: &str) {
         await_that(|| self.log().contains(part) || self.process.0.try_wait().unwrap().is_some());
         assert!(self.log().contains(part), "no {part}");
     }
 
     #[track_caller]
-    pub fn ends(mut self, code: i32, says: &str) {
+    pub(crate) fn ends(mut self, code: i32, says: &str) {
         self.await_line(says);
         assert_eq!(self.process.0.wait().unwrap().code(), Some(code));
     }
 
-    pub fn ask_for_cut_over(&self) {
+    pub(crate) fn ask_for_cut_over(&self) {
         File::create(self.directory.path().join("cut-over")).unwrap();
     }
 

@@ -10,7 +10,7 @@ use harness::{Client, Value};
 use tempfile::TempDir;
 
 /// Writes that a source propagates in another form. `?` marks those that only newer servers know.
-pub const WRITES: &str = "SET a 1 EX 100; RENAME a b; COPY b c DB 2 REPLACE; SETEX d 200 x; \
+pub(crate) const WRITES: &str = "SET a 1 EX 100; RENAME a b; COPY b c DB 2 REPLACE; SETEX d 200 x; \
     SET d plain; SET e 1 EX 100; EXPIRE e 9000 GT; SET f 1 EX 50; MOVE f 3; SWAPDB 0 3; \
     INCRBYFLOAT g 0.1; GETEX g EX 70; SADD s 1 2 3 4; SPOP s 2; RPUSH l a b; BLPOP l 1; \
     MULTI; INCR n; SELECT 1; INCR n; PUBLISH c m; EXEC; SELECT 0; \
@@ -23,7 +23,7 @@ pub const WRITES: &str = "SET a 1 EX 100; RENAME a b; COPY b c DB 2 REPLACE; SET
     ?MSETEX 2 EX 1 m 2 EX 60; SET o EX; ?SET o v IFEQ EX EX 60; ?XADD x IDMP p i * a 3; \
     ?INCREX q EX 100";
 
-pub struct Redis {
+pub(crate) struct Redis {
     process: Process,
     pub client: Client,
     pub address: SocketAddr,
@@ -32,7 +32,7 @@ pub struct Redis {
     pub ports: [Port; 2],
 }
 
-pub struct Process(pub Child);
+pub(crate) struct Process(pub Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
@@ -41,14 +41,14 @@ impl Drop for Process {
 }
 
 impl Redis {
-    pub fn start(flags: &str) -> Redis {
+    pub(crate) fn start(flags: &str) -> Redis {
         let directory = TempDir::new().unwrap();
         let ports = [0; 2].map(|_| Port::reserve().unwrap());
         Redis::start_in(directory, ports, flags)
     }
 
     /// Kills the server, and starts it on the same files and port.
-    pub fn restart(self, flags: &str) -> Redis {
+    pub(crate) fn restart(self, flags: &str) -> Redis {
         drop(self.process);
         Redis::start_in(self.directory, self.ports, flags)
     }
@@ -69,7 +69,7 @@ impl Redis {
     }
 
     /// Runs semicolon-separated commands.
-    pub fn run(&mut self, script: &str) {
+    pub(crate) fn run(&mut self, script: &str) {
         for line in script.split("; ") {
             let reply = self.client.run(line.trim_start_matches('?')).unwrap();
             assert!(
@@ -80,7 +80,7 @@ impl Redis {
     }
 
     /// The files stay.
-    pub fn stop(mut self) -> TempDir {
+    pub(crate) fn stop(mut self) -> TempDir {
         self.client.send(&["SHUTDOWN"]).unwrap();
         self.process.0.wait().unwrap();
         self.directory
@@ -88,7 +88,7 @@ impl Redis {
 }
 
 #[track_caller]
-pub fn await_that(mut holds: impl FnMut() -> bool) {
+pub(crate) fn await_that(mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < Duration::from_secs(60));
@@ -97,7 +97,7 @@ pub fn await_that(mut holds: impl FnMut() -> bool) {
 }
 
 /// All keys of the first databases, with their values and deadlines.
-pub fn contents(client: &mut Client) -> BTreeMap<(usize, String), String> {
+pub(crate) fn contents(client: &mut Client) -> BTreeMap<(usize, String), String> {
     let (mut ask, mut all) = (|line: &str| client.run(line).unwrap().flat(), BTreeMap::new());
     for database in (0..4).rev() {
         if ask(&format!("SELECT {database}")) != "OK" {

@@ -4,36 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::imports::{is_within, module_of, used_paths};
 
-pub const FOLDER: &str = "engine/src/";
+pub(crate) const FOLDER: &str = "engine/src/";
 
-/// The floors from the bottom up, with their modules. `*` stands for any one name. A module is on
-/// the floor of the longest entry that contains it.
+/// The floors from the bottom up, with their top-level modules.
 const FLOORS: &[(&str, &str)] = &[
     (
         "basics",
         "args classes codec defrag error hash limits number reply rng shared slot table words",
     ),
     ("collections", "value"),
-    ("values", "effect image keyspace::value rdb types"),
-    (
-        "keyspace",
-        "keyspace settings types::editor types::series::editing types::series::filter \
-         types::series::index types::series::links",
-    ),
-    (
-        "services",
-        "checkpoint effect::apply effect::cut effect::relay rdb::aof rdb::file rdb::libraries \
-         rdb::writer search system tier types::series::replay",
-    ),
-    (
-        "commands",
-        "command modules search::commands search::rows tier::commands types::commands \
-         types::*::commands types::*::rows types::sketch::*::commands types::sketch::*::rows \
-         types::sketch::draft types::json::change types::json::read types::json::replies \
-         types::json::write types::series::batch types::series::compaction types::series::query \
-         types::series::late types::series::links::commands types::series::read \
-         types::series::write types::sketch::cuckoo::filter types::sketch::top_k::keeper",
-    ),
+    ("values", "effect image rdb types"),
+    ("keyspace", "keyspace settings"),
+    ("services", "checkpoint rdb_file replay search system tier"),
+    ("commands", "command"),
 ];
 
 /// The only file of the keyspace that may name higher floors. It also lists each method of theirs
@@ -43,19 +26,16 @@ const KEYSPACE_TYPES: &[&str] = &["Database", "Entry", "KeyTable", "Shard", "Sha
 
 /// A module, and what it may name above its floor.
 const UPWARD_USES: &[(&str, &str)] = &[
-    // Released public fields have these types.
+    // The settings are how a shard reaches the state that all shards of a process share.
     ("settings", "search::catalog::Catalog"),
     ("settings", "tier::Blocking"),
     ("settings", "tier::Tiering"),
-    ("types", "command::spec::CommandSpec"),
-    ("types::*", "types::*::rows::COMMANDS"),
-    ("types::sketch::*", "types::sketch::*::rows::COMMANDS"),
     // Queries for the labels of series run as search queries do.
-    ("search::*", "types::series::query"),
+    ("search", "command::series::query"),
 ];
 
 /// Checks the engine's files, given by their paths below [`FOLDER`] and their texts.
-pub fn check(files: &BTreeMap<String, String>, out: &mut Vec<String>) {
+pub(crate) fn check(files: &BTreeMap<String, String>, out: &mut Vec<String>) {
     let is_checked = |file: &&String| *file != "lib.rs" && !file.contains("test");
     let sources: BTreeMap<String, (&str, &str)> = (files.iter().filter(|it| is_checked(&it.0)))
         .map(|(file, text)| (module_of(file), (&**file, without_tests(text))))
@@ -74,10 +54,8 @@ pub fn check(files: &BTreeMap<String, String>, out: &mut Vec<String>) {
         };
         for path in used_paths(module, &split_exports(text).1, &modules) {
             let origin = origin_of(path, &origins);
-            let is_allowed = |(from, to): &(&str, &str)| {
-                matches(module, from) == Some(module.split("::").count())
-                    && matches(&origin, to).is_some()
-            };
+            let is_allowed =
+                |(from, to): &(&str, &str)| is_within(module, from) && is_within(&origin, to);
             if floor_of(&origin) > Some(floor) && !UPWARD_USES.iter().any(is_allowed) {
                 let name = FLOORS[floor].0;
                 out.push(format!("{FOLDER}{file}: the floor of {name} must not use {origin}"));
@@ -135,17 +113,7 @@ fn origin_of(path: String, origins: &BTreeMap<String, String>) -> String {
 }
 
 fn floor_of(path: &str) -> Option<usize> {
-    let entries = (0..).zip(FLOORS).flat_map(|(floor, (_, entries))| {
-        entries.split_whitespace().filter_map(move |entry| Some((matches(path, entry)?, floor)))
-    });
-    entries.max().map(|(_, floor)| floor)
-}
-
-/// The number of names in `pattern`, if the path lies within it.
-fn matches(path: &str, pattern: &str) -> Option<usize> {
-    let mut names = path.split("::");
-    let is_match = |wanted| names.next().is_some_and(|name| wanted == "*" || wanted == name);
-    pattern.split("::").all(is_match).then(|| pattern.split("::").count())
+    FLOORS.iter().position(|(_, modules)| modules.split(' ').any(|module| is_within(path, module)))
 }
 
 #[cfg(test)]
@@ -160,12 +128,12 @@ mod tests {
 
     #[test]
     fn use_of_a_higher_floor_is_found_through_reexports() {
-        let json = ("types/json/mod.rs", "pub use read::get;\npub use stored::root;\n");
-        let files = [json, ("types/json/read.rs", ""), ("types/json/stored.rs", "")];
+        let json = ("types/json/mod.rs", "pub use crate::command::get;\npub use stored::root;\n");
+        let files = [json, ("command/mod.rs", ""), ("types/json/stored.rs", "")];
         let with = |text| findings(&[&files[..], &[("keyspace/key.rs", text)]].concat());
         assert!(with("use crate::types::json::root;").is_empty());
         let expected =
-            "engine/src/keyspace/key.rs: the floor of keyspace must not use types::json::read::get";
+            "engine/src/keyspace/key.rs: the floor of keyspace must not use command::get";
         assert_eq!(with("use crate::types::json::get;"), [expected]);
         assert_eq!(findings(&[("value/hash.rs", "use crate::effect::Kind;")]).len(), 1);
         assert_eq!(findings(&[("planted.rs", "")]).len(), 1);

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const CYCLE_FILES_MAX: usize = 3;
 
 /// Each module of a crate, from the bottom up, and the paths of that crate that it may use.
-pub type Layers = &'static [(&'static str, &'static str)];
+pub(crate) type Layers = &'static [(&'static str, &'static str)];
 
 /// The source folders that are checked. Without layers, only cycles are.
-pub const CRATES: &[(&str, Layers)] = &[
+pub(crate) const CRATES: &[(&str, Layers)] = &[
     ("server/base/src/", BASE),
     ("server/core/src/", CORE),
     ("server/runtime/src/", &[]),
@@ -53,18 +53,20 @@ const CORE: Layers = &[
     ),
     (
         "core",
-        "admin checkpoint clients completion connection context eviction links mesh pubsub \
-         replica routes script standby fan_outs long_jobs store",
+        "admin backup checkpoint clients completion connection context eviction failover links \
+         mesh metrics pubsub replica routes script standby fan_outs long_jobs store",
     ),
+    ("backup", FLOWS),
+    ("failover", FLOWS),
     ("dispatch", FLOWS),
     ("routes", FLOWS),
 ];
 
-const FLOWS: &str = "admin clients connection context core dispatch eviction mesh metrics pubsub \
-                     replica routes script standby fan_outs long_jobs store";
+const FLOWS: &str = "admin checkpoint clients connection context core dispatch eviction failover \
+                     mesh metrics pubsub replica routes script standby fan_outs long_jobs store";
 
 /// Checks the files of a crate, given by their paths below its source folder and their texts.
-pub fn check(
+pub(crate) fn check(
     (folder, layers): (&str, Layers),
     files: &BTreeMap<String, String>,
     out: &mut Vec<String>,

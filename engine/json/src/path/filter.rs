@@ -14,7 +14,7 @@ use crate::value::{Array, Value};
 const CONSTANTS_MAX: usize = 32;
 
 /// The result of an expression.
-pub enum Term<'a> {
+pub(super) enum Term<'a> {
     /// The matches of a query, or one borrowed value. None at all is RFC 9535's Nothing.
     Nodes(SmallVec<[Value<'a>; 1]>),
     Logical(bool),
@@ -24,11 +24,11 @@ pub enum Term<'a> {
 }
 
 impl<'a> Term<'a> {
-    pub fn of(value: Option<Value<'a>>) -> Term<'a> {
+    pub(super) fn of(value: Option<Value<'a>>) -> Term<'a> {
         Term::Nodes(value.map_or_else(SmallVec::new, |value| smallvec![value]))
     }
 
-    pub fn single(&self) -> Option<Value<'_>> {
+    pub(super) fn single(&self) -> Option<Value<'_>> {
         match self {
             Term::Nodes(nodes) => (nodes.len() == 1).then(|| nodes[0]),
             Term::Logical(flag) => Some(Value::Bool(*flag)),
@@ -38,12 +38,12 @@ impl<'a> Term<'a> {
     }
 
     /// Each match or result.
-    pub fn values(&self) -> impl Iterator<Item = Value<'_>> {
+    pub(super) fn values(&self) -> impl Iterator<Item = Value<'_>> {
         self.flatten(false)
     }
 
     /// The elements of a single array, or else several matches or results.
-    pub fn sequence(&self) -> impl Iterator<Item = Value<'_>> {
+    pub(super) fn sequence(&self) -> impl Iterator<Item = Value<'_>> {
         self.flatten(true)
     }
 
@@ -66,12 +66,12 @@ impl<'a> Term<'a> {
 }
 
 impl<'a> Walk<'a, '_> {
-    pub fn compute(&mut self, expression: &Expression) -> Result<Packed> {
+    pub(super) fn compute(&mut self, expression: &Expression) -> Result<Packed> {
         let term = self.evaluate(expression, self.root)?;
         self.collect(term.values())
     }
 
-    pub fn test(&mut self, expression: &Expression, current: Value<'a>) -> Result<bool> {
+    pub(super) fn test(&mut self, expression: &Expression, current: Value<'a>) -> Result<bool> {
         let held_bytes = self.held_bytes;
         let holds = match self.evaluate(expression, current)? {
             Term::Logical(flag) => flag,
@@ -82,7 +82,10 @@ impl<'a> Walk<'a, '_> {
     }
 
     /// Copies values into an array.
-    pub fn collect<'v>(&mut self, values: impl Iterator<Item = Value<'v>>) -> Result<Packed> {
+    pub(super) fn collect<'v>(
+        &mut self,
+        values: impl Iterator<Item = Value<'v>>,
+    ) -> Result<Packed> {
         let mut builder = Builder::default();
         let open = builder.open_array()?;
         for value in values {

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::value::{Number, Text, Value};
 
 #[derive(Clone, Copy, Debug)]
-pub enum Function {
+pub(super) enum Function {
     Length,
     Count,
     Value,
@@ -29,7 +29,7 @@ pub enum Function {
 }
 
 impl Function {
-    pub fn find(name: &str, arguments: usize) -> Option<Function> {
+    pub(super) fn find(name: &str, arguments: usize) -> Option<Function> {
         Some(match (name, arguments) {
             ("length", 1) => Function::Length,
             ("count", 1) => Function::Count,
@@ -57,7 +57,11 @@ impl Function {
 impl Walk<'_, '_> {
     /// The parser has checked the number of arguments.
     #[inline(never)]
-    pub fn call<'e>(&mut self, function: Function, arguments: &[Term<'_>]) -> Result<Term<'e>> {
+    pub(super) fn call<'e>(
+        &mut self,
+        function: Function,
+        arguments: &[Term<'_>],
+    ) -> Result<Term<'e>> {
         self.budget.spend(4)?;
         let first = &arguments[0];
         let number = |at: usize| arguments[at].single()?.as_number();
@@ -107,7 +111,7 @@ impl Walk<'_, '_> {
     }
 
     /// Characters, elements or members.
-    pub fn length(&mut self, value: Value<'_>) -> Result<Option<usize>> {
+    pub(super) fn length(&mut self, value: Value<'_>) -> Result<Option<usize>> {
         self.budget.spend(value.lookup_steps())?;
         Ok(match value {
             Value::String(text) => {

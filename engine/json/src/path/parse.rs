@@ -39,7 +39,7 @@ static IN_NAME: [bool; 256] = {
 };
 
 #[inline]
-pub fn is_legacy(text: &[u8]) -> bool {
+pub(super) fn is_legacy(text: &[u8]) -> bool {
     let is_rooted =
         |text: &[u8]| matches!(text, [b'$'] | [b'$', b'.' | b'[' | b'~', ..] | [b'(', ..]);
     match text {
@@ -51,7 +51,7 @@ pub fn is_legacy(text: &[u8]) -> bool {
 
 /// The fast path for `$.name[1].name` in ASCII.
 #[inline]
-pub fn fixed(text: &[u8], is_legacy: bool) -> Option<Location> {
+pub(super) fn fixed(text: &[u8], is_legacy: bool) -> Option<Location> {
     let mut location = Location::default();
     let mut rest = match text {
         b"$" | b"." => return Some(location),
@@ -81,7 +81,7 @@ pub fn fixed(text: &[u8], is_legacy: bool) -> Option<Location> {
     Some(location)
 }
 
-pub fn general(text: &[u8], is_legacy: bool) -> Result<Form> {
+pub(super) fn general(text: &[u8], is_legacy: bool) -> Result<Form> {
     if text.len() > PATH_BYTES_MAX {
         return Err(Error::Syntax(format!("ERR a path has {PATH_BYTES_MAX} bytes at most").into()));
     }

@@ -15,7 +15,7 @@ const CLASS_STEPS: usize = 1_000;
 
 /// The patterns that one evaluation has compiled, each with whether it must match a whole string.
 #[derive(Default)]
-pub struct Patterns(Vec<(Vec<u8>, bool, Option<Compiled>)>);
+pub(super) struct Patterns(Vec<(Vec<u8>, bool, Option<Compiled>)>);
 
 struct Compiled {
     vm: PikeVM,
@@ -25,7 +25,7 @@ struct Compiled {
 
 impl Patterns {
     /// An invalid pattern matches nothing (RFC 9535, 2.4.6).
-    pub fn is_match(
+    pub(super) fn is_match(
         &mut self,
         pattern: Text<'_>,
         is_full_match: bool,

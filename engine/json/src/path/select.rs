@@ -15,7 +15,7 @@ const VISITS_NESTED_MAX: usize = 3 * DEPTH_MAX;
 const SORTED_MEMBER_BYTES: usize = 24;
 
 /// One evaluation of a path.
-pub struct Walk<'a, 'b> {
+pub(super) struct Walk<'a, 'b> {
     pub root: Value<'a>,
     pub budget: &'b mut Budget,
     pub patterns: Patterns,
@@ -33,7 +33,7 @@ enum Found<'a> {
 }
 
 impl<'a, 'b> Walk<'a, 'b> {
-    pub fn new(root: Value<'a>, budget: &'b mut Budget) -> Self {
+    pub(super) fn new(root: Value<'a>, budget: &'b mut Budget) -> Self {
         Walk {
             root,
             budget,
@@ -44,7 +44,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         }
     }
 
-    pub fn values(
+    pub(super) fn values(
         &mut self,
         segments: &[Segment],
         from: Value<'a>,
@@ -55,7 +55,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         Ok(values)
     }
 
-    pub fn matches(&mut self, segments: &[Segment]) -> Result<Matches<'a>> {
+    pub(super) fn matches(&mut self, segments: &[Segment]) -> Result<Matches<'a>> {
         let mut found = Found::Matches(Matches::new(), Location::default());
         self.visit(segments, self.root, &mut found)?;
         let Found::Matches(matches, _) = found else { unreachable!("the variant never changes") };
@@ -63,7 +63,7 @@ impl<'a, 'b> Walk<'a, 'b> {
     }
 
     /// Accounts for memory, before it is allocated.
-    pub fn hold(&mut self, bytes: usize) -> Result {
+    pub(super) fn hold(&mut self, bytes: usize) -> Result {
         self.held_bytes += bytes;
         if self.held_bytes > MATCHES_BYTES_MAX {
             return Err(Error::TooManyMatches);

@@ -19,19 +19,19 @@ use crate::packed::{self, ARRAY, NUMBERS, OBJECT};
 use crate::value::{Array, Container, Elements};
 
 /// The sort key of a member. Images keep this order, so the hash must never change.
-pub type Key<'a> = (u64, &'a [u8]);
+pub(crate) type Key<'a> = (u64, &'a [u8]);
 
-pub fn key_of(name: &[u8]) -> Key<'_> {
+pub(crate) fn key_of(name: &[u8]) -> Key<'_> {
     (xxh3_64(name), name)
 }
 
 /// The ranks at the end of an object's run.
-pub fn ranks(mut run: &[u8]) -> impl Iterator<Item = usize> {
+pub(crate) fn ranks(mut run: &[u8]) -> impl Iterator<Item = usize> {
     packed::take(&mut run);
     std::iter::from_fn(move || packed::take_count(&mut run).ok())
 }
 
-pub fn run(bytes: &[u8], count: usize) -> Node {
+pub(crate) fn run(bytes: &[u8], count: usize) -> Node {
     let hash = match packed::kind(bytes) {
         OBJECT => key_of(packed::body(packed::body(bytes))).0,
         _ => 0,
@@ -39,7 +39,7 @@ pub fn run(bytes: &[u8], count: usize) -> Node {
     Node { count, bytes: arc_bytes(bytes.len()), hash, part: Part::Run(bytes.into()) }
 }
 
-pub fn large(large: Large) -> Node {
+pub(crate) fn large(large: Large) -> Node {
     let hash = key_of(large.name().bytes).0;
     Node { count: 1, bytes: large_bytes(&large), hash, part: Part::Large(Arc::new(large)) }
 }
@@ -50,7 +50,7 @@ fn large_bytes(large: &Large) -> usize {
 }
 
 /// Splits a packed container into leaves. `ranks` are those of an object's members.
-pub fn split(container: &[u8], ranks: impl Iterator<Item = usize>) -> Vec<Node> {
+pub(crate) fn split(container: &[u8], ranks: impl Iterator<Item = usize>) -> Vec<Node> {
     let body = packed::body(container);
     let mut builder = LeafBuilder::new(packed::kind(container), body.len());
     match builder.kind {
@@ -83,7 +83,7 @@ pub fn split(container: &[u8], ranks: impl Iterator<Item = usize>) -> Vec<Node> 
     builder.finish()
 }
 
-pub fn join(a: &[u8], b: &[u8]) -> Vec<Node> {
+pub(crate) fn join(a: &[u8], b: &[u8]) -> Vec<Node> {
     let mut joined = Vec::new();
     if packed::kind(a) == OBJECT {
         packed::open(&mut joined, OBJECT);

@@ -6,7 +6,7 @@
 //!
 //! Invariant: all leaves have the same depth, and no node is empty.
 
-pub mod leaves;
+pub(crate) mod leaves;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,20 +22,20 @@ use crate::packed::{self, ARRAY, OBJECT, require};
 use crate::value::{Elements, Text, Value};
 
 /// The allocation of an `Arc`. The allocator has four size classes for each power of two.
-pub fn arc_bytes(contents: usize) -> usize {
+pub(crate) fn arc_bytes(contents: usize) -> usize {
     let bytes = 2 * size_of::<usize>() + contents;
     bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
 }
 
 #[derive(Clone, Debug)]
-pub struct Tree {
+pub(crate) struct Tree {
     pub root: Node,
     pub is_object: bool,
     next_rank: usize,
 }
 
 #[derive(Clone, Debug)]
-pub struct Node {
+pub(crate) struct Node {
     /// Elements or members.
     pub count: usize,
     /// Heap memory.
@@ -46,7 +46,7 @@ pub struct Node {
 }
 
 #[derive(Clone, Debug)]
-pub enum Part {
+pub(crate) enum Part {
     Branch(Arc<[Node]>),
     /// A packed array, or a packed object followed by the ranks of its members.
     Run(Arc<[u8]>),
@@ -55,13 +55,13 @@ pub enum Part {
 
 /// An element or member that is too large to be packed.
 #[derive(Clone, Debug)]
-pub struct Large {
+pub(crate) struct Large {
     /// The packed name and the rank of a member.
     pub label: Option<(Arc<[u8]>, usize)>,
     pub value: Document,
 }
 
-pub enum Member<'a> {
+pub(crate) enum Member<'a> {
     /// Begins with the name and the value.
     Packed(&'a [u8]),
     Large(&'a Large),
@@ -77,19 +77,19 @@ enum Target<'a> {
 type Replacement = Option<Vec<Node>>;
 
 impl Tree {
-    pub fn from_packed(container: &[u8]) -> Tree {
+    pub(crate) fn from_packed(container: &[u8]) -> Tree {
         let is_object = packed::kind(container) == OBJECT;
         let leaves = leaves::split(container, 0..);
         let next_rank = leaves.iter().map(|leaf| leaf.count).sum();
         Tree::from_leaves(leaves, is_object, next_rank)
     }
 
-    pub fn from_leaves(leaves: Vec<Node>, is_object: bool, next_rank: usize) -> Tree {
+    pub(crate) fn from_leaves(leaves: Vec<Node>, is_object: bool, next_rank: usize) -> Tree {
         Tree { root: root_of(leaves), is_object, next_rank }
     }
 
     /// The elements from `index` to the end of its leaf.
-    pub fn elements_from(&self, index: usize) -> Option<Elements<'_>> {
+    pub(crate) fn elements_from(&self, index: usize) -> Option<Elements<'_>> {
         if index >= self.root.count {
             return None;
         }
@@ -100,7 +100,7 @@ impl Tree {
         }
     }
 
-    pub fn member(&self, name: &[u8]) -> Option<Value<'_>> {
+    pub(crate) fn member(&self, name: &[u8]) -> Option<Value<'_>> {
         match self.leaf(Target::Name(key_of(name))).0 {
             Part::Run(run) => Value::from_packed(run).child(Step::Name(name)),
             Part::Large(large) => (large.name().bytes == name).then(|| large.value.root()),
@@ -109,7 +109,7 @@ impl Tree {
     }
 
     /// All members with their ranks, in the order of insertion.
-    pub fn members(&self) -> Vec<(usize, Member<'_>)> {
+    pub(crate) fn members(&self) -> Vec<(usize, Member<'_>)> {
         let mut members = Vec::with_capacity(self.root.count);
         self.root.collect_members(&mut members);
         members.sort_unstable_by_key(|(rank, _)| *rank);
@@ -117,7 +117,7 @@ impl Tree {
     }
 
     /// The caller replaces a tree that has become empty.
-    pub fn edit(&mut self, mut edit: Edit<'_>, garbage: &mut Garbage) -> Result {
+    pub(crate) fn edit(&mut self, mut edit: Edit<'_>, garbage: &mut Garbage) -> Result {
         let (count, rank) = (self.root.count, self.next_rank);
         let target = match (edit.steps.next(), edit.operation, self.is_object) {
             (Some(Step::Name(name)), _, true) => Target::Name(key_of(name)),
@@ -266,7 +266,7 @@ impl Node {
 }
 
 impl Part {
-    pub fn is_shared(&self) -> bool {
+    pub(crate) fn is_shared(&self) -> bool {
         match self {
             Part::Branch(children) => Arc::strong_count(children) > 1,
             Part::Run(run) => Arc::strong_count(run) > 1,
@@ -282,7 +282,7 @@ impl Large {
 }
 
 impl<'a> Member<'a> {
-    pub fn view(self) -> (Text<'a>, Value<'a>) {
+    pub(crate) fn view(self) -> (Text<'a>, Value<'a>) {
         match self {
             Member::Packed(mut rest) => {
                 (packed::text(packed::take(&mut rest)), Value::from_packed(rest))

@@ -21,7 +21,7 @@ pub(super) struct Arrangement {
 
 impl Arrangement {
     /// Parses LIMIT or SORTBY. `current` is the position of this stretch's step, if it has one.
-    pub fn parse(
+    pub(super) fn parse(
         current: &mut Option<usize>,
         request: &mut Request,
         name: &str,
@@ -54,7 +54,7 @@ impl Arrangement {
         Ok(())
     }
 
-    pub fn run(&self, records: &mut Vec<Record<'_>>, meter: &mut Meter<'_>) -> Result<()> {
+    pub(super) fn run(&self, records: &mut Vec<Record<'_>>, meter: &mut Meter<'_>) -> Result<()> {
         if !self.keys.is_empty() {
             meter.charge(200 * self.keys.len() * records.len(), 0)?;
             meter.reserve(size_of_val(&records[..]))?;
@@ -66,7 +66,7 @@ impl Arrangement {
     }
 
     /// The number of rows up to the last one that is kept.
-    pub fn end(&self) -> usize {
+    pub(super) fn end(&self) -> usize {
         let default = if self.keys.is_empty() { usize::MAX } else { SORTED_ROWS_DEFAULT };
         self.offset.saturating_add(self.count.unwrap_or(default))
     }

@@ -8,7 +8,7 @@ use crate::words::{quote, unsupported};
 use crate::{Budget, Result};
 
 #[derive(Debug)]
-pub enum Expression {
+pub(crate) enum Expression {
     Constant(Value),
     Property(usize),
     /// A function or an operator.
@@ -45,7 +45,7 @@ struct Parser<'a> {
 
 impl Expression {
     /// `resolve` gives the position of a property in the records.
-    pub fn parse(
+    pub(crate) fn parse(
         text: &str,
         parameters: &Parameters<'_>,
         resolve: &mut dyn FnMut(&str) -> Result<usize>,
@@ -56,7 +56,7 @@ impl Expression {
     }
 
     /// Makes each comparison with a missing property false, as an index's FILTER has it.
-    pub fn requiring_operands(self) -> Expression {
+    pub(crate) fn requiring_operands(self) -> Expression {
         let Expression::Call(name, arguments) = self else { return self };
         let is_comparison = OPERATORS.contains(&(name, COMPARISON));
         let position = |it: &Expression| match it {
@@ -71,7 +71,7 @@ impl Expression {
         })
     }
 
-    pub fn evaluate(&self, record: &[Value], budget: &mut Budget) -> Result<Value> {
+    pub(crate) fn evaluate(&self, record: &[Value], budget: &mut Budget) -> Result<Value> {
         let mut of = |it: &Expression| it.evaluate(record, budget);
         let value = match self {
             Expression::Constant(value) => value.clone(),

@@ -10,7 +10,7 @@ use crate::Result;
 use crate::source::Point;
 
 /// Names, and their numbers of arguments.
-pub const FUNCTIONS: &[(&str, RangeInclusive<usize>)] = &[
+pub(super) const FUNCTIONS: &[(&str, RangeInclusive<usize>)] = &[
     ("exists to_number to_str upper lower strlen log log2 exp sqrt abs ceil floor", 1..=1),
     ("minute hour day month year dayofweek dayofmonth dayofyear monthofyear", 1..=1),
     ("startswith contains parsetime", 2..=2),
@@ -23,7 +23,7 @@ pub const FUNCTIONS: &[(&str, RangeInclusive<usize>)] = &[
 
 const NOT_A_NUMBER: &str = "Could not convert value to a number";
 
-pub fn call(name: &str, arguments: &[Value]) -> Result<Value> {
+pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value> {
     Ok(match (name, arguments) {
         ("exists", [value]) => Value::of_flag(!value.is_null()),
         ("!", [value]) => Value::of_flag(!value.is_true()),

@@ -7,7 +7,7 @@ use crate::request::Request;
 use crate::words::{Words, bad, quote};
 
 #[derive(Debug)]
-pub struct Reducer {
+pub(super) struct Reducer {
     kind: Kind,
     property: usize,
     /// The quantile, or the size of the sample.
@@ -48,7 +48,7 @@ const KINDS: &[(&str, Kind)] = &[
 
 /// One reducer's view of one group.
 #[derive(Default)]
-pub struct State<'a> {
+pub(super) struct State<'a> {
     pub summary: Summary,
     values: Vec<&'a Value>,
     first: Option<&'a [Value]>,
@@ -56,7 +56,7 @@ pub struct State<'a> {
 
 /// All that COUNT, SUM, MIN, MAX and AVG need. The summaries of two parts of a group can be merged.
 #[derive(Clone, Copy)]
-pub struct Summary {
+pub(super) struct Summary {
     pub count: f64,
     pub sum: f64,
     pub min: f64,
@@ -70,7 +70,7 @@ impl Default for Summary {
 }
 
 impl Summary {
-    pub fn merge(&mut self, other: Summary) {
+    pub(super) fn merge(&mut self, other: Summary) {
         self.count = self.count + other.count;
         self.sum = self.sum + other.sum;
         self.min = self.min.min(other.min);
@@ -80,7 +80,7 @@ impl Summary {
 
 impl Reducer {
     /// Also returns the name of the result, for when there is no AS.
-    pub fn parse(request: &mut Request, words: &mut Words<'_>) -> Result<(Reducer, String)> {
+    pub(super) fn parse(request: &mut Request, words: &mut Words<'_>) -> Result<(Reducer, String)> {
         let name = words.clone().text("REDUCE")?;
         let (kind, mut list) = (words.choice("The reducer", KINDS)?, words.list(name)?);
         let arguments: Vec<_> = list.clone().map(|it| quote(it).replace('@', "")).collect();
@@ -97,11 +97,11 @@ impl Reducer {
         Ok((reducer, format!("__generated_alias{name}{}", arguments.join(",")).to_lowercase()))
     }
 
-    pub fn needs_only_summary(&self) -> bool {
+    pub(crate) fn needs_only_summary(&self) -> bool {
         matches!(self.kind, Kind::Count | Kind::Sum | Kind::Min | Kind::Max | Kind::Average)
     }
 
-    pub fn summarize(&self, summary: &mut Summary, record: &[Value]) {
+    pub(super) fn summarize(&self, summary: &mut Summary, record: &[Value]) {
         if self.kind == Kind::Count {
             return summary.count += 1.0;
         }
@@ -111,7 +111,7 @@ impl Reducer {
     }
 
     /// Returns the number of values kept.
-    pub fn add<'a>(&self, state: &mut State<'a>, record: &'a [Value]) -> usize {
+    pub(super) fn add<'a>(&self, state: &mut State<'a>, record: &'a [Value]) -> usize {
         let before = state.values.len();
         match self.kind {
             _ if self.needs_only_summary() => self.summarize(&mut state.summary, record),
@@ -126,7 +126,7 @@ impl Reducer {
         state.values.len() - before
     }
 
-    pub fn finish(&self, State { summary, mut values, first }: State<'_>) -> Value {
+    pub(super) fn finish(&self, State { summary, mut values, first }: State<'_>) -> Value {
         if let Kind::CountDistinct | Kind::List = self.kind {
             values.sort_unstable();
             values.dedup();

@@ -24,7 +24,7 @@ const HELD_BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 const ROW_NS_MAX: usize = 200_000;
 const ROW_GROUPS_MAX: usize = 64;
 
-pub struct ShardSteps {
+pub(crate) struct ShardSteps {
     /// The position of the step that the shard prepares. APPLY and FILTER steps precede it.
     last: usize,
     groups: BTreeMap<Vec<Value>, Vec<Summary>>,
@@ -46,7 +46,7 @@ type Send<'a> = &'a mut dyn FnMut(&[u8]);
 
 impl ShardSteps {
     /// `None` if shards cannot save anything.
-    pub fn new(request: &Request) -> Option<ShardSteps> {
+    pub(crate) fn new(request: &Request) -> Option<ShardSteps> {
         let steps = &request.pipeline.steps;
         let last = steps.iter().position(|it| matches!(it, Step::Group(..) | Step::Arrange(_)))?;
         let is_small = match &steps[last] {
@@ -68,11 +68,17 @@ impl ShardSteps {
         })
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes
     }
 
-    pub fn add(&mut self, request: &Request, row: &[u8], budget: &mut Budget, send: Send<'_>) {
+    pub(crate) fn add(
+        &mut self,
+        request: &Request,
+        row: &[u8],
+        budget: &mut Budget,
+        send: Send<'_>,
+    ) {
         let (steps, mut allowance) = (&request.pipeline.steps, Budget(ROW_NS_MAX));
         let Some(decoded) = Row::decode(row) else { return send(row) };
         let values =
@@ -107,7 +113,7 @@ impl ShardSteps {
         }
     }
 
-    pub fn flush(&mut self, request: &Request, budget: &mut Budget, send: Send<'_>) {
+    pub(crate) fn flush(&mut self, request: &Request, budget: &mut Budget, send: Send<'_>) {
         self.keep_best(request, budget);
         budget.spend(std::mem::take(&mut self.bytes));
         self.rows.drain(..).for_each(|(_, row)| send(&row));
@@ -149,7 +155,7 @@ impl ReducedGroup {
     }
 
     /// `None` for another kind of item.
-    pub fn decode(item: &[u8]) -> Option<ReducedGroup> {
+    pub(super) fn decode(item: &[u8]) -> Option<ReducedGroup> {
         let mut cells = Cells(item);
         cells.next().filter(|it| *it == Cell::Null)?;
         let len = cells.next()?.number()? as usize;

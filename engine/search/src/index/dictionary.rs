@@ -22,7 +22,7 @@ const SHORT_PAGE_LEN: usize = PAGE_LEN / 16;
 const TABLE_LEN: usize = 7 * PAGE_LEN;
 
 #[derive(Default)]
-pub struct Dictionary<T> {
+pub(crate) struct Dictionary<T> {
     /// Short pages in the order of insertion, so nothing depends on the hash.
     entries: Vec<Vec<(Token, T)>>,
     len: usize,
@@ -34,16 +34,16 @@ pub struct Dictionary<T> {
 }
 
 impl<T: Default> Dictionary<T> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub fn get(&self, word: &[u8]) -> Option<&T> {
+    pub(crate) fn get(&self, word: &[u8]) -> Option<&T> {
         self.position(self.hasher.hash_one(word) as u32, word).map(|at| &self[at])
     }
 
     /// The position of a word, which is added if it is new. Adds the growth to `bytes`.
-    pub fn intern(&mut self, word: &[u8], bytes: &mut usize) -> usize {
+    pub(crate) fn intern(&mut self, word: &[u8], bytes: &mut usize) -> usize {
         let hash = self.hasher.hash_one(word) as u32;
         self.position(hash, word).unwrap_or_else(|| {
             let (word, at) = (Token::from_slice(word), self.len);
@@ -74,13 +74,13 @@ impl<T: Default> Dictionary<T> {
     }
 
     /// Frees an entry of a dictionary that is no longer used. False if it is empty.
-    pub fn pop(&mut self) -> bool {
+    pub(crate) fn pop(&mut self) -> bool {
         (self.tables, self.len) = Default::default();
         self.entries.pop_if(|last| last.pop().is_none());
         !self.entries.is_empty()
     }
 
-    pub fn page_count(&self, pattern: &Pattern) -> usize {
+    pub(crate) fn page_count(&self, pattern: &Pattern) -> usize {
         match pattern {
             Pattern::Exact(_) => 1,
             _ => self.len.div_ceil(page_len(pattern)),
@@ -88,7 +88,7 @@ impl<T: Default> Dictionary<T> {
     }
 
     /// Visits the entries of a page that match, until the budget is spent.
-    pub fn find<'a>(
+    pub(crate) fn find<'a>(
         &'a self,
         pattern: &Pattern,
         page: usize,
@@ -102,7 +102,7 @@ impl<T: Default> Dictionary<T> {
 
     /// As [`Dictionary::find`] for all entries with the pattern's prefix. `visit` returns whether
     /// the entry matches.
-    pub fn visit_candidates<'a>(
+    pub(crate) fn visit_candidates<'a>(
         &'a self,
         pattern: &Pattern,
         page: usize,
@@ -159,12 +159,12 @@ fn widen(hash: u32) -> u64 {
 }
 
 /// The first bytes of a text, as a number that compares as they do.
-pub fn head(text: &[u8]) -> u64 {
+pub(super) fn head(text: &[u8]) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|at| text.get(at).copied().unwrap_or(0)))
 }
 
 /// Appends to a posting list, and returns the growth in bytes.
-pub fn post<T, const N: usize>(list: &mut SmallVec<[T; N]>, item: T) -> usize {
+pub(super) fn post<T, const N: usize>(list: &mut SmallVec<[T; N]>, item: T) -> usize {
     let before = heap_bytes(list);
     list.push(item);
     heap_bytes(list) - before

@@ -15,7 +15,7 @@ use crate::words::{Words, parse_number, quote};
 use crate::{Budget, Result};
 
 #[derive(Default)]
-pub struct Extract {
+pub(super) struct Extract {
     /// For each field its values, and then `Missing`. A null or a vector is `Null`.
     pub cells: Vec<u8>,
     pub floats: Vec<f32>,
@@ -31,7 +31,12 @@ pub struct Extract {
 
 impl Extract {
     /// False if the index's FILTER rejects the document.
-    pub fn fill(&mut self, schema: &Schema, key: &[u8], document: &dyn Document) -> Result<bool> {
+    pub(super) fn fill(
+        &mut self,
+        schema: &Schema,
+        key: &[u8],
+        document: &dyn Document,
+    ) -> Result<bool> {
         if let Some(filter) = &schema.filter {
             let of = |name: &String| match schema.field(name) {
                 Some(field) => property(document, &field.identifier),
@@ -68,12 +73,12 @@ impl Extract {
     }
 
     /// Estimates the bytes that the document takes in a segment. Text grows about four times.
-    pub fn size(&self, key: &[u8]) -> usize {
+    pub(super) fn size(&self, key: &[u8]) -> usize {
         48 + key.len() + 4 * self.cells.len()
     }
 
     /// Keeps the buffers, unless they are large.
-    pub fn recycled(mut self) -> Extract {
+    pub(super) fn recycled(mut self) -> Extract {
         self.cells.clear();
         self.floats.clear();
         self.vectors.clear();

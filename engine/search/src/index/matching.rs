@@ -22,12 +22,12 @@ const PHRASE_DOCUMENTS: usize = SEGMENT_DOCUMENTS_MAX / 8;
 
 /// Lists of matches are in the order of the documents.
 #[derive(Clone, Copy)]
-pub struct Match {
+pub(crate) struct Match {
     pub doc: u16,
     pub score: f32,
 }
 
-pub struct Matcher<'a> {
+pub(crate) struct Matcher<'a> {
     pub(super) view: View<'a>,
     request: &'a Request,
     pub(super) slot: usize,
@@ -44,7 +44,7 @@ pub struct Matcher<'a> {
 
 /// The state of a matcher between slices. Its loops are empty again once there is a result.
 #[derive(Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     spent_ns: usize,
     /// The next step and the matches of each interrupted loop, outermost last.
     loops: Vec<(usize, Vec<Match>)>,
@@ -58,7 +58,7 @@ pub struct Progress {
 pub(super) type Candidates<'a> = Option<&'a [Match]>;
 
 impl<'a> Matcher<'a> {
-    pub fn new(
+    pub(crate) fn new(
         view: View<'a>,
         slot: usize,
         scoring: &'a Scoring,
@@ -78,7 +78,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Runs a slice of one of the methods below.
-    pub fn run<T>(
+    pub(crate) fn run<T>(
         mut self,
         budget: &mut Budget,
         work: impl FnOnce(&mut Self) -> Option<T>,
@@ -95,7 +95,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// The visible matches among the first `len` documents.
-    pub fn matches(&mut self, len: usize, at: Snapshot) -> Option<Vec<Match>> {
+    pub(crate) fn matches(&mut self, len: usize, at: Snapshot) -> Option<Vec<Match>> {
         let segment = self.segment;
         let mut matches = self.evaluate(&self.request.query.root, None)?;
         matches.truncate(matches.partition_point(|it| usize::from(it.doc) < len));
@@ -119,13 +119,13 @@ impl<'a> Matcher<'a> {
     }
 
     /// The score that a clause gives a document, even a removed one. The inner `None`: no match.
-    pub fn score_of(&mut self, node: &Node, doc: u16) -> Option<Option<f32>> {
+    pub(crate) fn score_of(&mut self, node: &Node, doc: u16) -> Option<Option<f32>> {
         let matches = self.evaluate(node, Some(&[Match { doc, score: 0.0 }]))?;
         Some(matches.iter().find(|it| it.doc == doc).map(|it| it.score))
     }
 
     /// Visits each term with each word that it matches, and the occurrences of that word.
-    pub fn visit_words(
+    pub(crate) fn visit_words(
         &mut self,
         mut visit: impl FnMut(usize, &[u8], &[Occurrence]),
     ) -> Option<()> {
@@ -146,7 +146,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Adds the number of documents that have each term, and each tag that scores.
-    pub fn count_terms(&mut self, at: Snapshot, counts: &mut [f64]) -> Option<()> {
+    pub(crate) fn count_terms(&mut self, at: Snapshot, counts: &mut [f64]) -> Option<()> {
         let (segment, at) = (self.segment, Snapshot { now_ms: i64::MIN, ..at });
         let is_visible = |doc: u16| segment.removed == 0 || segment.is_visible(doc.into(), at);
         let step = |this: &mut Self, term: usize, _: &mut _| {
@@ -169,7 +169,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Visits the tags of the visible documents.
-    pub fn tag_values(
+    pub(crate) fn tag_values(
         &mut self,
         field: usize,
         at: Snapshot,

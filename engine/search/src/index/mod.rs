@@ -375,7 +375,7 @@ pub(crate) struct VectorReader<'a> {
 }
 
 impl<'a> VectorReader<'a> {
-    pub fn new(
+    pub(crate) fn new(
         schema: &'a Schema,
         field: usize,
         segments: &'a [Segment],
@@ -385,7 +385,7 @@ impl<'a> VectorReader<'a> {
     }
 
     /// Leaves `out` empty if the key has changed and has no vector now.
-    pub fn read(&self, id: DocId, kind: &VectorField, out: &mut Vec<f32>) {
+    pub(crate) fn read(&self, id: DocId, kind: &VectorField, out: &mut Vec<f32>) {
         out.clear();
         let identifier = &self.schema.fields[self.field].identifier;
         self.source.read(
@@ -400,7 +400,12 @@ impl<'a> VectorReader<'a> {
     }
 
     /// `None` if the document has no vector within the query's radius.
-    pub fn distance(&self, id: DocId, query: &VectorQuery, buffers: &mut Buffers) -> Option<f64> {
+    pub(crate) fn distance(
+        &self,
+        id: DocId,
+        query: &VectorQuery,
+        buffers: &mut Buffers,
+    ) -> Option<f64> {
         let identifier = &self.schema.fields[self.field].identifier;
         let (key, mut distance) = (self.segments[id.slot()].key(id.local()), None);
         self.source.read(key, self.schema.key_type, &mut |document| {
@@ -410,7 +415,7 @@ impl<'a> VectorReader<'a> {
     }
 
     /// Prefetches the vectors of at most 16 documents.
-    pub fn prefetch(&self, ids: impl Iterator<Item = DocId>) {
+    pub(crate) fn prefetch(&self, ids: impl Iterator<Item = DocId>) {
         let keys = ids.take(16).map(|id| self.segments[id.slot()].key(id.local()));
         self.source.prefetch(
             &keys.collect::<smallvec::SmallVec<[_; 16]>>(),

@@ -3,12 +3,12 @@
 use super::segment::Occurrence;
 
 #[inline]
-pub fn by_document(all: &[Occurrence]) -> impl Iterator<Item = &[Occurrence]> {
+pub(crate) fn by_document(all: &[Occurrence]) -> impl Iterator<Item = &[Occurrence]> {
     all.chunk_by(|a, b| a.doc == b.doc)
 }
 
 #[inline]
-pub fn occurrences_in(all: &[Occurrence], doc: u16) -> Option<&[Occurrence]> {
+pub(crate) fn occurrences_in(all: &[Occurrence], doc: u16) -> Option<&[Occurrence]> {
     by_document(&all[all.partition_point(|it| it.doc < doc)..]).next().filter(|it| it[0].doc == doc)
 }
 
@@ -17,7 +17,7 @@ pub fn occurrences_in(all: &[Occurrence], doc: u16) -> Option<&[Occurrence]> {
 /// As in Redis, one word may stand for several lists: for any that are adjacent if `in_order` is
 /// set, and otherwise for all but one. Each such list then allows one more word in between.
 #[inline]
-pub fn has_window(lists: &mut [&[Occurrence]], slop: u32, in_order: bool) -> bool {
+pub(crate) fn has_window(lists: &mut [&[Occurrence]], slop: u32, in_order: bool) -> bool {
     let (slop, all) = (u64::from(slop), 0..lists.len());
     loop {
         let head = |at: &usize| lists[*at][0].position();

@@ -7,10 +7,10 @@ const K1: f32 = 1.2;
 const B: f32 = 0.75;
 
 /// The factor for a document that has only other forms of a word, or its synonyms.
-pub const OTHER_FORM_WEIGHT: f32 = 0.5;
+pub(crate) const OTHER_FORM_WEIGHT: f32 = 0.5;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Scorer {
+pub(crate) enum Scorer {
     #[default]
     Bm25,
     /// BM25, over the best score of all matches.
@@ -24,7 +24,7 @@ pub enum Scorer {
     Hamming,
 }
 
-pub const SCORERS: &[(&str, Scorer)] = &[
+pub(crate) const SCORERS: &[(&str, Scorer)] = &[
     ("BM25STD", Scorer::Bm25),
     ("BM25", Scorer::Bm25),
     ("BM25STD.NORM", Scorer::Bm25ByBest),
@@ -38,7 +38,7 @@ pub const SCORERS: &[(&str, Scorer)] = &[
 
 /// A scorer, with the factors that depend on all shards.
 #[derive(Clone, Default)]
-pub struct Scoring {
+pub(crate) struct Scoring {
     pub scorer: Scorer,
     /// The inverse document frequency of each term. Empty if terms do not score.
     pub idfs: Vec<f32>,
@@ -46,18 +46,18 @@ pub struct Scoring {
 }
 
 impl Scorer {
-    pub fn is_bm25(self) -> bool {
+    pub(crate) fn is_bm25(self) -> bool {
         matches!(self, Scorer::Bm25 | Scorer::Bm25ByBest | Scorer::Bm25Tanh)
     }
 
-    pub fn weighs_terms(self) -> bool {
+    pub(crate) fn weighs_terms(self) -> bool {
         !matches!(self, Scorer::Document | Scorer::Hamming)
     }
 }
 
 impl Scoring {
     /// `statistics` counts the documents, their total length, and the documents of each term.
-    pub fn new(scorer: Scorer, statistics: &[f64]) -> Scoring {
+    pub(crate) fn new(scorer: Scorer, statistics: &[f64]) -> Scoring {
         let &[documents, length, ref counts @ ..] = statistics else {
             return Scoring { scorer, ..Scoring::default() };
         };
@@ -74,7 +74,7 @@ impl Scoring {
 
     /// The score of a term in a document. `length` is that of an occurrence, or 0.
     #[inline(always)]
-    pub fn weigh(
+    pub(crate) fn weigh(
         &self,
         term: usize,
         frequency: f32,
@@ -97,7 +97,7 @@ impl Scoring {
 
     /// The score of a query without terms, which TFIDF counts as one word.
     #[inline(always)]
-    pub fn without_terms(&self, segment: &Segment, doc: u16) -> f32 {
+    pub(crate) fn without_terms(&self, segment: &Segment, doc: u16) -> f32 {
         let norm = match self.scorer {
             Scorer::TfIdf => segment.norms[usize::from(doc)].top_frequency,
             Scorer::TfIdfByLength => segment.length(doc, 0),
@@ -107,7 +107,13 @@ impl Scoring {
     }
 
     /// The formula of [`Scoring::weigh`] with its values, for EXPLAINSCORE.
-    pub fn formula(&self, term: usize, frequency: f32, segment: &Segment, doc: u16) -> String {
+    pub(crate) fn formula(
+        &self,
+        term: usize,
+        frequency: f32,
+        segment: &Segment,
+        doc: u16,
+    ) -> String {
         let idf = self.idfs[term];
         let length = segment.length(doc, 0);
         let mean = self.mean_length;
@@ -127,7 +133,7 @@ impl Scoring {
 }
 
 /// 1 for equal payloads, and 0 for empty ones or those of different lengths.
-pub fn hamming_score(a: &[u8], b: &[u8]) -> f32 {
+pub(crate) fn hamming_score(a: &[u8], b: &[u8]) -> f32 {
     let bits: usize = a.iter().zip(b).map(|(a, b)| (a ^ b).count_ones() as usize).sum();
     if a.len() == b.len() && !a.is_empty() { 1.0 / (bits + 1) as f32 } else { 0.0 }
 }

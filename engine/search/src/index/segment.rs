@@ -18,7 +18,7 @@ use crate::shape::Shape;
 use crate::source::Point;
 use crate::tokens::{Token, is_word_byte, phonetic_code, stem, words};
 
-pub const LIVE: u64 = u64::MAX;
+pub(crate) const LIVE: u64 = u64::MAX;
 
 const BLOCK_DOCUMENTS: usize = 64;
 
@@ -28,10 +28,10 @@ const POSITION_MAX: u32 = (1 << 24) - 1;
 
 /// A segment's slot (its index in the list of segments), and a position in the segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DocId(pub u32);
+pub(crate) struct DocId(pub u32);
 
 #[derive(Default)]
-pub struct Segment {
+pub(crate) struct Segment {
     /// Each running query holds a clone, which keeps the segment from being freed.
     pub pin: Arc<()>,
     keys: Vec<u8>,
@@ -57,7 +57,7 @@ pub struct Segment {
     live_size: usize,
 }
 
-pub struct State {
+pub(crate) struct State {
     /// The index's version, or [`LIVE`].
     pub removed_at: u64,
     expires_at_ms: i64,
@@ -65,7 +65,7 @@ pub struct State {
 }
 
 #[derive(Clone, Copy, Default)]
-pub struct Norms {
+pub(crate) struct Norms {
     /// The weighted number of terms, and the count of the most frequent one.
     pub length: f32,
     pub top_frequency: f32,
@@ -74,7 +74,7 @@ pub struct Norms {
 
 /// The occurrences of a word, and of the words that have it as their stem or sound.
 #[derive(Default)]
-pub struct Postings {
+pub(crate) struct Postings {
     pub occurrences: SmallVec<[Occurrence; 2]>,
     pub documents: u16,
     pub has_derived: bool,
@@ -83,7 +83,7 @@ pub struct Postings {
 }
 
 #[derive(Clone, Copy)]
-pub struct Occurrence {
+pub(crate) struct Occurrence {
     pub doc: u16,
     /// The document's length in bfloat16, which saves scoring a cache miss. 0 if it was unknown.
     pub length: u16,
@@ -93,7 +93,7 @@ pub struct Occurrence {
 
 /// Only the parts for the field's type are used.
 #[derive(Default)]
-pub struct Column {
+pub(crate) struct Column {
     pub tags: Dictionary<SmallVec<[u16; 8]>>,
     /// The document of each number, point or shape.
     pub docs: Vec<u16>,
@@ -107,7 +107,7 @@ pub struct Column {
 
 /// The start of the next piece of a document.
 #[derive(Clone, Copy, Default)]
-pub struct Place {
+pub(crate) struct Place {
     /// In bytes: the start of a cell, and the part of its text that is done.
     cell: usize,
     offset: usize,
@@ -119,38 +119,38 @@ pub struct Place {
 
 /// The moment at which a query sees the documents.
 #[derive(Clone, Copy)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub version: u64,
     pub now_ms: i64,
 }
 
 impl DocId {
-    pub fn new(slot: usize, local: usize) -> DocId {
+    pub(crate) fn new(slot: usize, local: usize) -> DocId {
         DocId((slot * SEGMENT_DOCUMENTS_MAX + local) as u32)
     }
 
-    pub fn slot(self) -> usize {
+    pub(crate) fn slot(self) -> usize {
         self.0 as usize / SEGMENT_DOCUMENTS_MAX
     }
 
-    pub fn local(self) -> usize {
+    pub(crate) fn local(self) -> usize {
         self.0 as usize % SEGMENT_DOCUMENTS_MAX
     }
 }
 
 impl Occurrence {
     /// The number among the TEXT fields.
-    pub fn field(self) -> usize {
+    pub(crate) fn field(self) -> usize {
         (self.bits >> 25) as usize
     }
 
     /// As in Redis, it counts on from one field to the next, so a phrase may span two.
-    pub fn position(self) -> u64 {
+    pub(crate) fn position(self) -> u64 {
         u64::from(self.bits >> 1 & POSITION_MAX)
     }
 
     /// Whether the term is the stem or phonetic code of the word in the text.
-    pub fn is_derived(self) -> bool {
+    pub(crate) fn is_derived(self) -> bool {
         self.bits & 1 == 1
     }
 }
@@ -165,33 +165,33 @@ impl Postings {
 }
 
 impl Segment {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.states.len()
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.len() == SEGMENT_DOCUMENTS_MAX || self.bytes >= SEGMENT_BYTES_MAX
     }
 
-    pub fn is_pinned(&self) -> bool {
+    pub(crate) fn is_pinned(&self) -> bool {
         Arc::strong_count(&self.pin) > 1
     }
 
-    pub fn key(&self, doc: usize) -> &[u8] {
+    pub(crate) fn key(&self, doc: usize) -> &[u8] {
         &self.keys[doc.checked_sub(1).map_or(0, |before| self.key_ends[before]) as usize
             ..self.key_ends[doc] as usize]
     }
 
     /// A lower bound on a document's ordinal.
-    pub fn min_ordinal(&self, doc: u16) -> u64 {
+    pub(crate) fn min_ordinal(&self, doc: u16) -> u64 {
         self.min_ordinals[usize::from(doc) / BLOCK_DOCUMENTS]
     }
 
-    pub fn is_visible(&self, doc: usize, at: Snapshot) -> bool {
+    pub(crate) fn is_visible(&self, doc: usize, at: Snapshot) -> bool {
         self.states[doc].removed_at > at.version && self.states[doc].expires_at_ms >= at.now_ms
     }
 
-    pub fn has_expired(&self, now_ms: i64) -> bool {
+    pub(crate) fn has_expired(&self, now_ms: i64) -> bool {
         self.first_expiry_ms.is_some_and(|at_ms| at_ms < now_ms)
     }
 
@@ -296,7 +296,7 @@ impl Segment {
 
     /// A document's length for scores. `cached` is that of an occurrence, or 0.
     #[inline]
-    pub fn length(&self, doc: u16, cached: u16) -> f32 {
+    pub(crate) fn length(&self, doc: u16, cached: u16) -> f32 {
         f32::from_bits(u32::from(if cached == 0 { self.length_bf16(doc) } else { cached }) << 16)
     }
 
@@ -351,7 +351,7 @@ impl Segment {
 
 impl Column {
     /// The positions of a document's numbers, points or shapes.
-    pub fn range_of(&self, doc: u16) -> std::ops::Range<usize> {
+    pub(crate) fn range_of(&self, doc: u16) -> std::ops::Range<usize> {
         let at = usize::from(doc);
         // Usually every document has one value.
         let is_dense = self.docs.get(at) == Some(&doc) && (at == 0 || self.docs[at - 1] < doc);
@@ -394,7 +394,7 @@ impl Column {
 }
 
 /// Returns the growth in bytes.
-pub fn push<T>(list: &mut Vec<T>, item: T) -> usize {
+pub(crate) fn push<T>(list: &mut Vec<T>, item: T) -> usize {
     let before = list.capacity();
     list.push(item);
     (list.capacity() - before) * size_of::<T>()

@@ -30,7 +30,7 @@ enum Word {
 
 impl Parser<'_> {
     /// Parses what binds tighter than `outer`. `first` is a clause that is parsed already.
-    pub fn bound_expression(
+    pub(crate) fn bound_expression(
         &mut self,
         fields: u128,
         outer: Binding,
@@ -58,7 +58,7 @@ impl Parser<'_> {
     }
 
     /// A run of words is one clause. A stop word ends it, and so does a number after two words.
-    pub fn adjacent_words(&mut self, fields: u128) -> Result<Option<Node>> {
+    pub(crate) fn adjacent_words(&mut self, fields: u128) -> Result<Option<Node>> {
         let (starts_run, mut count) = (self.next_word().is_some(), 1);
         let mut all = self.word(fields)?;
         while starts_run && self.next_word().is_some_and(|it| it == Word::Plain || count < 2) {
@@ -70,7 +70,7 @@ impl Parser<'_> {
     }
 
     /// After a list of tags. Redis would read `@f:{x}|y` as `@f:{x|y}`.
-    pub fn check_tags_end(&mut self) -> Result<()> {
+    pub(crate) fn check_tags_end(&mut self) -> Result<()> {
         let start = self.rest;
         let has_tag = self.options.dialect == 1
             && self.accept("|")

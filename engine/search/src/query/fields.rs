@@ -15,7 +15,7 @@ use crate::words::{Words, parse_number, quote, unsupported};
 const UNITS: &[(&str, f64)] = &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
 
 impl Parser<'_> {
-    pub fn field_clause(&mut self, scope: u128) -> Result<Option<Node>> {
+    pub(crate) fn field_clause(&mut self, scope: u128) -> Result<Option<Node>> {
         let mut fields = vec![self.field_name()?];
         while self.accept("|") {
             fields.push(self.field_name()?);
@@ -43,7 +43,7 @@ impl Parser<'_> {
     }
 
     /// After `ismissing(`.
-    pub fn missing(&mut self) -> Result<Node> {
+    pub(super) fn missing(&mut self) -> Result<Node> {
         let field = self.field_name()?.ok_or_else(|| self.error("Unknown field"))?;
         self.expect(")")?;
         match &self.schema.fields[field] {
@@ -56,7 +56,7 @@ impl Parser<'_> {
     }
 
     /// After `=>`.
-    pub fn nearest_neighbors(&mut self) -> Result<()> {
+    pub(crate) fn nearest_neighbors(&mut self) -> Result<()> {
         self.expect("[")?;
         self.expect("KNN")?;
         let count = Words(&[self.value()?]).number_in("KNN", 0, RESULTS_MAX)?;
@@ -245,7 +245,7 @@ impl Parser<'_> {
 
 impl Node {
     /// A bound that starts with `(` is exclusive.
-    pub fn numbers(field: usize, min: &[u8], max: &[u8]) -> Result<Node> {
+    pub(crate) fn numbers(field: usize, min: &[u8], max: &[u8]) -> Result<Node> {
         let parse = |text: &[u8], inward: fn(f64) -> f64| {
             let number = if let [b'(', rest @ ..] = text {
                 parse_number(rest).map(inward)
@@ -265,7 +265,7 @@ impl Node {
     }
 
     /// Takes a longitude, a latitude, a radius and its unit.
-    pub fn circle(field: usize, words: &mut Words<'_>) -> Result<Node> {
+    pub(crate) fn circle(field: usize, words: &mut Words<'_>) -> Result<Node> {
         let center = Point::new(words.number("<lon>")?, words.number("<lat>")?)
             .ok_or("Invalid GeoFilter lat/lon")?;
         let meters = words.number_in("<radius>", 0.0, f64::INFINITY)?

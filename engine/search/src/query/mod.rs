@@ -131,25 +131,25 @@ pub(crate) const ANY: u8 = 0xff;
 const ONE: u8 = 0xfe;
 
 impl<'a> Options<'a> {
-    pub fn parameter(&self, name: &[u8]) -> Result<&'a [u8]> {
+    pub(crate) fn parameter(&self, name: &[u8]) -> Result<&'a [u8]> {
         let found = self.parameters.binary_search_by_key(&name, |it| it.0);
         Ok(self.parameters[found.map_err(|_| format!("No such parameter `{}`", quote(name)))?].1)
     }
 }
 
 impl Expansions {
-    pub const ALL: Expansions = Expansions { stems: true, sounds: true, synonyms: true };
-    pub const NONE: Expansions = Expansions { stems: false, sounds: false, synonyms: false };
+    pub(crate) const ALL: Expansions = Expansions { stems: true, sounds: true, synonyms: true };
+    pub(crate) const NONE: Expansions = Expansions { stems: false, sounds: false, synonyms: false };
 
     /// The choices of EXPANDER.
-    pub const NAMED: &[(&str, Expansions)] = &[
+    pub(crate) const NAMED: &[(&str, Expansions)] = &[
         ("DEFAULT", Expansions::ALL),
         ("SBSTEM", Expansions { stems: true, ..Expansions::NONE }),
         ("PHONETIC", Expansions { sounds: true, ..Expansions::NONE }),
         ("SYNONYM", Expansions { synonyms: true, ..Expansions::NONE }),
     ];
 
-    pub fn and(self, other: Expansions) -> Expansions {
+    pub(crate) fn and(self, other: Expansions) -> Expansions {
         Expansions {
             stems: self.stems && other.stems,
             sounds: self.sounds && other.sounds,
@@ -213,9 +213,9 @@ impl Query {
 }
 
 impl Node {
-    pub const NOTHING: Node = Node::Or(Vec::new());
+    pub(crate) const NOTHING: Node = Node::Or(Vec::new());
 
-    pub fn and(self, other: Node) -> Node {
+    pub(crate) fn and(self, other: Node) -> Node {
         match (self, other) {
             (Node::All, node) | (node, Node::All) => node,
             (Node::And(mut all), node) => {
@@ -232,7 +232,7 @@ impl Node {
         Node::Or(all)
     }
 
-    pub fn children(&self) -> &[Node] {
+    pub(crate) fn children(&self) -> &[Node] {
         match self {
             Node::And(all) | Node::Or(all) => all,
             Node::Not(node)
@@ -243,7 +243,7 @@ impl Node {
         }
     }
 
-    pub fn children_mut(&mut self) -> &mut [Node] {
+    pub(crate) fn children_mut(&mut self) -> &mut [Node] {
         match self {
             Node::And(all) | Node::Or(all) => all,
             Node::Not(node)
@@ -254,7 +254,7 @@ impl Node {
         }
     }
 
-    pub fn uncounted(&self) -> &Node {
+    pub(crate) fn uncounted(&self) -> &Node {
         if let Node::Counted(_, node) = self { node } else { self }
     }
 
@@ -278,7 +278,7 @@ impl Node {
 
 impl Pattern {
     /// The prefix that all matching words have, and the rest.
-    pub fn split(&self) -> (&[u8], &[u8]) {
+    pub(crate) fn split(&self) -> (&[u8], &[u8]) {
         match self {
             Pattern::Exact(word) => (word, b""),
             Pattern::Glob(glob) => glob.split_at(glob.iter().take_while(|it| **it < ONE).count()),
@@ -287,7 +287,7 @@ impl Pattern {
     }
 
     /// With `*` and `?` for the wildcards.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let (Pattern::Exact(word) | Pattern::Glob(word) | Pattern::Fuzzy(word, _)) = self;
         let shown = word.iter().map(|byte| match *byte {
             ANY => b'*',
@@ -297,7 +297,7 @@ impl Pattern {
         String::from_utf8_lossy(&shown.collect::<Vec<_>>()).into_owned()
     }
 
-    pub fn matches(&self, word: &[u8]) -> bool {
+    pub(crate) fn matches(&self, word: &[u8]) -> bool {
         match self {
             Pattern::Exact(expected) => **expected == *word,
             Pattern::Glob(glob) => matches_glob(glob, word),

@@ -75,7 +75,7 @@ impl<'a> Parser<'a> {
     }
 
     /// The operand of `-`, `~` or a text field. It may be several clauses.
-    pub fn operand(&mut self, fields: u128, operator: Binding) -> Result<Option<Node>> {
+    pub(super) fn operand(&mut self, fields: u128, operator: Binding) -> Result<Option<Node>> {
         if self.options.dialect == 1 {
             return self.bound_expression(fields, operator, None);
         }
@@ -104,7 +104,7 @@ impl<'a> Parser<'a> {
 
     /// The length of the number that comes next, or 0 if a longer word or anything else does.
     /// As in Redis, `-7` and `3.5` are one term each, which only escaped text has.
-    pub fn number_len(&self) -> usize {
+    pub(crate) fn number_len(&self) -> usize {
         let (text, has_plus) = (self.rest, self.options.dialect > 1);
         let is = |at: usize, bytes: &[u8]| text.get(at).is_some_and(|it| bytes.contains(it));
         let after_sign = |at| at + usize::from(is(at, b"-") || has_plus && is(at, b"+"));
@@ -147,7 +147,7 @@ impl<'a> Parser<'a> {
         terms
     }
 
-    pub fn clause(&mut self, fields: u128) -> Result<Option<Node>> {
+    pub(super) fn clause(&mut self, fields: u128) -> Result<Option<Node>> {
         self.depth += 1;
         self.count_clause()?;
         let first_term = self.query.terms.len();
@@ -236,7 +236,7 @@ impl<'a> Parser<'a> {
         }))
     }
 
-    pub fn word(&mut self, fields: u128) -> Result<Option<Node>> {
+    pub(super) fn word(&mut self, fields: u128) -> Result<Option<Node>> {
         let glob = if self.options.dialect > 1 { self.wildcard(lowercase)? } else { None };
         let pattern = if let Some(glob) = glob {
             glob
@@ -327,7 +327,7 @@ impl<'a> Parser<'a> {
         Ok(Some(self.query.terms.len() - 1))
     }
 
-    pub fn is_stopword(&self, word: &[u8]) -> bool {
+    pub(crate) fn is_stopword(&self, word: &[u8]) -> bool {
         !self.options.keeps_stopwords && self.schema.stopwords.contains(word)
     }
 
@@ -346,7 +346,10 @@ impl<'a> Parser<'a> {
     }
 
     /// `w'a?b*'`, if that comes next.
-    pub fn wildcard(&mut self, normalize: impl Fn(&[u8]) -> Token) -> Result<Option<Pattern>> {
+    pub(super) fn wildcard(
+        &mut self,
+        normalize: impl Fn(&[u8]) -> Token,
+    ) -> Result<Option<Pattern>> {
         if !(self.rest.starts_with(b"w'") && self.accept("w")) {
             return Ok(None);
         }
@@ -368,7 +371,7 @@ impl<'a> Parser<'a> {
     }
 
     /// `=>{$name: value; …}`, if that comes next. Names are in lower case.
-    pub fn attributes(&mut self) -> Result<Vec<(String, &'a [u8])>> {
+    pub(super) fn attributes(&mut self) -> Result<Vec<(String, &'a [u8])>> {
         let (before, mut attributes) = (self.rest, Vec::new());
         if !(self.accept("=>") && self.accept("{")) {
             self.rest = before;
@@ -385,7 +388,7 @@ impl<'a> Parser<'a> {
     }
 
     /// A word, a number or a parameter.
-    pub fn value(&mut self) -> Result<&'a [u8]> {
+    pub(super) fn value(&mut self) -> Result<&'a [u8]> {
         self.rest = self.rest.trim_ascii_start();
         if self.rest.starts_with(b"$") {
             return self.parameter();
@@ -395,7 +398,7 @@ impl<'a> Parser<'a> {
             .ok_or_else(|| self.syntax_error())
     }
 
-    pub fn parameter(&mut self) -> Result<&'a [u8]> {
+    pub(super) fn parameter(&mut self) -> Result<&'a [u8]> {
         self.expect("$")?;
         let name = self.bare_word()?;
         self.look_up(name)
@@ -412,21 +415,21 @@ impl<'a> Parser<'a> {
     }
 
     /// Escapes are left in.
-    pub fn bare_word(&mut self) -> Result<&'a [u8]> {
+    pub(crate) fn bare_word(&mut self) -> Result<&'a [u8]> {
         Some(self.take_while(is_word_byte))
             .filter(|it| !it.is_empty())
             .ok_or_else(|| self.syntax_error())
     }
 
     /// The text between the next byte and its repetition. Escapes are left in.
-    pub fn quoted(&mut self) -> Result<&'a [u8]> {
+    pub(super) fn quoted(&mut self) -> Result<&'a [u8]> {
         let mark = self.rest.split_off_first().copied();
         let text = self.take_while(|byte| Some(byte) != mark);
         self.rest.split_off_first().map(|_| text).ok_or_else(|| self.syntax_error())
     }
 
     /// An escaped byte always passes.
-    pub fn take_while(&mut self, passes: impl Fn(u8) -> bool) -> &'a [u8] {
+    pub(super) fn take_while(&mut self, passes: impl Fn(u8) -> bool) -> &'a [u8] {
         let mut len = 0;
         while let Some(byte) = self.rest.get(len).filter(|byte| passes(**byte)) {
             len += if *byte == b'\\' { 2 } else { 1 };
@@ -435,7 +438,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Skips blanks, and punctuation that has no meaning.
-    pub fn peek(&mut self) -> Option<u8> {
+    pub(super) fn peek(&mut self) -> Option<u8> {
         loop {
             let (&byte, rest) = self.rest.split_first()?;
             if is_word_byte(byte)
@@ -450,7 +453,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    pub fn accept(&mut self, token: &str) -> bool {
+    pub(super) fn accept(&mut self, token: &str) -> bool {
         self.rest = self.rest.trim_ascii_start();
         let is_next = self
             .rest
@@ -459,7 +462,7 @@ impl<'a> Parser<'a> {
         is_next && self.rest.split_off(..token.len()).is_some()
     }
 
-    pub fn expect(&mut self, token: &str) -> Result<()> {
+    pub(super) fn expect(&mut self, token: &str) -> Result<()> {
         if self.accept(token) { Ok(()) } else { Err(self.syntax_error()) }
     }
 
@@ -469,7 +472,7 @@ impl<'a> Parser<'a> {
         !before.is_some_and(|byte| is_word_byte(*byte)) && self.rest[1..].contains(&b'\'')
     }
 
-    pub fn is_at_end(&mut self) -> bool {
+    pub(super) fn is_at_end(&mut self) -> bool {
         matches!(self.peek(), None | Some(b')' | b'='))
     }
 
@@ -477,7 +480,7 @@ impl<'a> Parser<'a> {
         self.error(&format!("Query nested over {DEPTH_MAX} levels"))
     }
 
-    pub fn count_clause(&mut self) -> Result<()> {
+    pub(crate) fn count_clause(&mut self) -> Result<()> {
         self.clauses += 1;
         match () {
             () if self.depth > DEPTH_MAX => Err(self.too_deep()),
@@ -488,12 +491,12 @@ impl<'a> Parser<'a> {
         }
     }
 
-    pub fn syntax_error(&self) -> String {
+    pub(crate) fn syntax_error(&self) -> String {
         self.error("Syntax error")
     }
 
     /// Names the position, and the word before it.
-    pub fn error(&self, what: &str) -> String {
+    pub(super) fn error(&self, what: &str) -> String {
         let offset = self.text.len() - self.rest.len();
         let word =
             self.text[..offset].rsplit(|byte| !is_word_byte(*byte)).find(|it| !it.is_empty());

@@ -8,7 +8,7 @@ use crate::vector::probe::DocSet;
 const WORDS: usize = SEGMENT_DOCUMENTS_MAX / 64;
 
 #[derive(Default)]
-pub struct Eligible {
+pub(super) struct Eligible {
     by_slot: Vec<Part>,
     /// The probe removes its candidates.
     pub set: DocSet,
@@ -22,23 +22,23 @@ enum Part {
 }
 
 impl Eligible {
-    pub fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.count
     }
 
-    pub fn is_pending(&self) -> bool {
+    pub(super) fn is_pending(&self) -> bool {
         !self.by_slot.is_empty()
     }
 
     /// Slots are added in ascending order.
-    pub fn add_segment(&mut self, slot: usize, len: usize, live: usize) {
+    pub(crate) fn add_segment(&mut self, slot: usize, len: usize, live: usize) {
         self.set.0.resize(slot * WORDS, 0);
         self.set.0.resize(slot * WORDS + len / 64, u64::MAX);
         self.set.0.push((1 << (len % 64)) - 1);
         self.add(slot, live, Part::Before(len));
     }
 
-    pub fn add_matches(&mut self, slot: usize, matches: Vec<Match>) {
+    pub(crate) fn add_matches(&mut self, slot: usize, matches: Vec<Match>) {
         if matches.is_empty() {
             return;
         }
@@ -55,7 +55,7 @@ impl Eligible {
     }
 
     /// Ends the selection with these documents, and returns them with their scores.
-    pub fn take(&mut self, chosen: Vec<DocId>) -> Vec<(DocId, f32)> {
+    pub(super) fn take(&mut self, chosen: Vec<DocId>) -> Vec<(DocId, f32)> {
         let parts = std::mem::take(&mut self.by_slot);
         let score = |id: DocId| match &parts[id.slot()] {
             Part::Before(_) => 1.0,
@@ -67,7 +67,7 @@ impl Eligible {
     }
 
     /// May include removed documents.
-    pub fn take_all(&mut self) -> Vec<(DocId, f32)> {
+    pub(super) fn take_all(&mut self) -> Vec<(DocId, f32)> {
         let mut all = Vec::new();
         for (slot, part) in self.by_slot.iter().enumerate() {
             match part {

@@ -23,7 +23,7 @@ struct Explainer<'a> {
 const ROW_NS_MAX: usize = crate::limits::SEGMENT_NS_MAX;
 
 /// The cells of [`crate::request::Origin::Explanation`].
-pub fn explain(
+pub(super) fn explain(
     view: View<'_>,
     scoring: &Scoring,
     hit: &Hit,

@@ -19,14 +19,14 @@ const SORTED_BYTES_MAX: usize = 512;
 
 /// Smaller is better.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rank {
+pub(super) struct Rank {
     number: u64,
     /// Not an empty vector, whose dangling pointer makes `memcmp` slow.
     text: Option<Vec<u8>>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Hit {
+pub(super) struct Hit {
     pub rank: Rank,
     ordinal: u64,
     pub key: SmallVec<[u8; 32]>,
@@ -35,7 +35,7 @@ pub struct Hit {
     distance_bits: u64,
 }
 
-pub struct TopHits {
+pub(super) struct TopHits {
     /// `None`: all matches are wanted, and none is kept here.
     capacity: Option<usize>,
     hits: BinaryHeap<Hit>,
@@ -72,7 +72,7 @@ impl Rank {
     }
 
     /// Compares as the rank does.
-    pub fn to_bytes(&self) -> SmallVec<[u8; 16]> {
+    pub(super) fn to_bytes(&self) -> SmallVec<[u8; 16]> {
         let mut bytes = SmallVec::from_slice(&self.number.to_be_bytes());
         bytes.extend_from_slice(self.text.as_deref().unwrap_or_default());
         bytes
@@ -80,25 +80,25 @@ impl Rank {
 }
 
 impl Hit {
-    pub fn new(id: DocId, score: f32, distance: f64) -> Hit {
+    pub(super) fn new(id: DocId, score: f32, distance: f64) -> Hit {
         Hit { id, score_bits: score.to_bits(), distance_bits: distance.to_bits(), ..Hit::default() }
     }
 
-    pub fn score(&self) -> f64 {
+    pub(super) fn score(&self) -> f64 {
         f32::from_bits(self.score_bits).into()
     }
 
     /// The shortest decimal of the score: 0.2, not 0.20000000298.
-    pub fn shown_score(&self) -> f64 {
+    pub(crate) fn shown_score(&self) -> f64 {
         f32::from_bits(self.score_bits).to_string().parse().unwrap_or(self.score())
     }
 
-    pub fn distance(&self) -> f64 {
+    pub(super) fn distance(&self) -> f64 {
         f64::from_bits(self.distance_bits)
     }
 
     /// The rank under SORTBY, or else by distance or score.
-    pub fn sort_rank(&self, view: View<'_>, budget: &mut Budget) -> Rank {
+    pub(crate) fn sort_rank(&self, view: View<'_>, budget: &mut Budget) -> Rank {
         let View { request, index, source } = view;
         let matched = Match { doc: self.id.local() as u16, score: self.score() as f32 };
         let (origin, descends) = match request.sort {
@@ -139,20 +139,20 @@ impl Hit {
 }
 
 impl TopHits {
-    pub fn new(capacity: Option<usize>) -> TopHits {
+    pub(super) fn new(capacity: Option<usize>) -> TopHits {
         TopHits { capacity, hits: BinaryHeap::new(), limit: None }
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         self.hits.capacity() * size_of::<Hit>()
     }
 
-    pub fn pop(&mut self) -> Option<Hit> {
+    pub(super) fn pop(&mut self) -> Option<Hit> {
         self.hits.pop()
     }
 
     /// Drops the matches that cannot be among the best, if the index alone can tell.
-    pub fn preselect(&self, request: &Request, segment: &Segment, matches: &mut Vec<Match>) {
+    pub(crate) fn preselect(&self, request: &Request, segment: &Segment, matches: &mut Vec<Match>) {
         let sort_field = indexed_sort_field(request);
         let count = match self.capacity {
             Some(0) => return matches.clear(),
@@ -194,7 +194,12 @@ impl TopHits {
     }
 
     /// Returns the hit if all are wanted.
-    pub fn offer(&mut self, view: View<'_>, mut hit: Hit, budget: &mut Budget) -> Option<Hit> {
+    pub(super) fn offer(
+        &mut self,
+        view: View<'_>,
+        mut hit: Hit,
+        budget: &mut Budget,
+    ) -> Option<Hit> {
         budget.spend(150);
         hit.rank = match view.request.query.neighbors() {
             Some(_) => Rank::of(sortable(hit.distance())),
@@ -217,7 +222,7 @@ impl TopHits {
     }
 
     /// The hit that a new one must beat. `None` while any hit is accepted.
-    pub fn worst(&self) -> Option<&Hit> {
+    pub(super) fn worst(&self) -> Option<&Hit> {
         let local_worst = self.hits.peek().filter(|_| Some(self.hits.len()) == self.capacity);
         local_worst.into_iter().chain(&self.limit).min()
     }
@@ -225,7 +230,7 @@ impl TopHits {
 
 /// Bits that compare as the numbers do.
 #[inline]
-pub fn sortable(number: f64) -> u64 {
+pub(crate) fn sortable(number: f64) -> u64 {
     let bits = (number + 0.0).to_bits();
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
 }

@@ -31,7 +31,7 @@ pub(super) struct EdgeTree {
 }
 
 impl EdgeTree {
-    pub fn new(polygon: &Polygon) -> EdgeTree {
+    pub(super) fn new(polygon: &Polygon) -> EdgeTree {
         EdgeTree {
             edges: RTree::bulk_load(edges_of(polygon).collect()),
             ring_points: rings(polygon).map(|ring| ring[0]).collect(),
@@ -39,7 +39,7 @@ impl EdgeTree {
     }
 
     /// Counts the edges that a ray to the right crosses.
-    pub fn locate(&self, point: Coord, ns: &mut usize) -> CoordPos {
+    pub(super) fn locate(&self, point: Coord, ns: &mut usize) -> CoordPos {
         let ray = AABB::from_corners(point.into(), (f64::MAX, point.y).into());
         let mut is_inside = false;
         *ns += SEARCH_NS;
@@ -56,7 +56,7 @@ impl EdgeTree {
     }
 
     /// Whether another simple polygon has a relation to this one.
-    pub fn relate(&self, other: &Polygon, relation: Relation, ns: &mut usize) -> bool {
+    pub(crate) fn relate(&self, other: &Polygon, relation: Relation, ns: &mut usize) -> bool {
         for theirs in edges_of(other) {
             *ns += SEARCH_NS + self.ring_points.len();
             for ours in self.edges.locate_in_envelope_intersecting(&theirs.envelope()) {

@@ -12,14 +12,14 @@ use super::{Metric, VectorField};
 use crate::index::segment::DocId;
 
 /// A rotated vector in bfloat16.
-pub type Centroid = Box<[u16]>;
+pub(super) type Centroid = Box<[u16]>;
 
 /// For each block, a bit for each code to scan. If it is empty, all codes are scanned.
-pub type Selection = SmallVec<[u32; 16]>;
+pub(super) type Selection = SmallVec<[u32; 16]>;
 
 /// A rotated vector, prepared for comparisons with codes.
 #[derive(Debug)]
-pub struct Target {
+pub(super) struct Target {
     pub values: Vec<f32>,
     pub length: f32,
     tables: Vec<Group>,
@@ -32,7 +32,7 @@ pub struct Target {
 
 /// An unordered set of codes.
 #[derive(Default)]
-pub struct Codes {
+pub(super) struct Codes {
     /// Blocks of [`LANES`] codes.
     groups: Vec<Group>,
     /// The offsets and slopes of each block.
@@ -58,7 +58,7 @@ impl VectorField {
 }
 
 impl Target {
-    pub fn new(values: Vec<f32>, is_product: bool) -> Target {
+    pub(super) fn new(values: Vec<f32>, is_product: bool) -> Target {
         let groups = values.as_chunks::<4>().0;
         let spans = groups.iter().map(|[a, b, c, d]| (a.abs() + b.abs()) + (c.abs() + d.abs()));
         let (total, widest) =
@@ -71,11 +71,11 @@ impl Target {
     }
 
     /// A bound on the usual error of `s·q` from the rounding of the tables.
-    pub fn rounding_error(&self) -> f32 {
+    pub(crate) fn rounding_error(&self) -> f32 {
         self.scale * (self.tables.len() as f32).sqrt()
     }
 
-    pub fn distance_to(&self, centroid: &[u16]) -> f32 {
+    pub(crate) fn distance_to(&self, centroid: &[u16]) -> f32 {
         match self.is_product {
             true => -2.0 * kernels::dot_bf16(&self.values, centroid),
             false => squared_distance_bf16(&self.values, centroid),
@@ -84,16 +84,16 @@ impl Target {
 }
 
 impl Codes {
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.ids.len()
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         16 * self.groups.capacity() + 8 * LANES * self.factors.capacity() + 4 * self.ids.capacity()
     }
 
     /// Returns the squared length of the residual.
-    pub fn push(&mut self, id: DocId, values: &[f32], centroid: &[u16]) -> f32 {
+    pub(super) fn push(&mut self, id: DocId, values: &[f32], centroid: &[u16]) -> f32 {
         let block = self.len() / LANES;
         let lane = self.len() % LANES;
         let width = values.len() / 4;
@@ -112,7 +112,7 @@ impl Codes {
     }
 
     /// The last code takes its place.
-    pub fn remove(&mut self, id: DocId) {
+    pub(super) fn remove(&mut self, id: DocId) {
         let Some(at) = self.ids.iter().position(|it| *it == id) else { return };
         self.ids.swap_remove(at);
         let (last, width) = (self.len(), self.groups.len() / self.factors.len());
@@ -131,7 +131,7 @@ impl Codes {
         }
     }
 
-    pub fn select(&self, passes: impl Fn(DocId) -> bool) -> Selection {
+    pub(super) fn select(&self, passes: impl Fn(DocId) -> bool) -> Selection {
         let lanes =
             |ids: &[DocId]| ids.iter().rfold(0, |all, id| all << 1 | u32::from(passes(*id)));
         self.ids.chunks(LANES).map(lanes).collect()
@@ -141,7 +141,7 @@ impl Codes {
     /// is the distance to the centroid. Estimates are reduced by `margin` times their slope.
     /// `visit` gets them with and without that reduction. `next` is scanned next.
     #[inline]
-    pub fn scan(
+    pub(super) fn scan(
         &self,
         selection: &[u32],
         (next, next_selection): (&Codes, &[u32]),
@@ -193,20 +193,20 @@ impl Codes {
 }
 
 /// Keeps the `count` smallest distances.
-pub struct Nearest {
+pub(super) struct Nearest {
     count: usize,
     found: Vec<(f32, DocId)>,
     pub bound: f32,
 }
 
 impl Nearest {
-    pub fn new(count: usize, bound: f32) -> Nearest {
+    pub(super) fn new(count: usize, bound: f32) -> Nearest {
         Nearest { count, found: Vec::with_capacity(2 * count.min(512)), bound }
     }
 
     /// Returns the new bound.
     #[inline]
-    pub fn offer(&mut self, distance: f32, id: DocId) -> f32 {
+    pub(super) fn offer(&mut self, distance: f32, id: DocId) -> f32 {
         if distance < self.bound {
             self.found.push((distance, id));
         }
@@ -217,7 +217,7 @@ impl Nearest {
     }
 
     /// In no particular order.
-    pub fn take(&mut self) -> Vec<(f32, DocId)> {
+    pub(super) fn take(&mut self) -> Vec<(f32, DocId)> {
         self.trim();
         std::mem::take(&mut self.found)
     }

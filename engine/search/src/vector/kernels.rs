@@ -9,11 +9,11 @@
 use super::from_bf16;
 
 /// The codes that are scanned together.
-pub const LANES: usize = 32;
+pub(super) const LANES: usize = 32;
 
 /// For four dimensions. As codes, byte `n` has the bits of lane `n`, and above them those of lane
 /// `n + 16`. As a table, it has a value for each combination of four bits.
-pub type Group = [u8; 16];
+pub(super) type Group = [u8; 16];
 
 /// So many table values fit a sum of 16 bits.
 const GROUPS_PER_SUM_MAX: usize = 256;
@@ -32,10 +32,10 @@ const SIGNS: [[f32; 16]; 4] = {
 
 /// Compiles a function a second time for AVX2. Only the calls that it inlines profit.
 macro_rules! vectorized {
-    ($($(#[$doc:meta])* pub fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?
+    ($($(#[$doc:meta])* pub(crate) fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?
         $body:block)*) => {$(
         $(#[$doc])*
-        pub fn $name($($arg: $type),*) $(-> $result)? {
+        pub(crate) fn $name($($arg: $type),*) $(-> $result)? {
             #[cfg(target_arch = "x86_64")]
             if is_x86_feature_detected!("avx2") {
                 #[target_feature(enable = "avx2")]
@@ -49,30 +49,30 @@ macro_rules! vectorized {
 }
 
 vectorized! {
-    pub fn dot(a: &[f32], b: &[f32]) -> f32 {
+    pub(crate) fn dot(a: &[f32], b: &[f32]) -> f32 {
         sum(a, b, |a, b| a * b)
     }
 
-    pub fn squared_distance(a: &[f32], b: &[f32]) -> f32 {
+    pub(crate) fn squared_distance(a: &[f32], b: &[f32]) -> f32 {
         sum(a, b, |a, b| (a - b) * (a - b))
     }
 
-    pub fn dot_bf16(a: &[f32], b: &[u16]) -> f32 {
+    pub(crate) fn dot_bf16(a: &[f32], b: &[u16]) -> f32 {
         sum(a, b, |a, b| a * from_bf16(b))
     }
 
-    pub fn squared_distance_bf16(a: &[f32], b: &[u16]) -> f32 {
+    pub(crate) fn squared_distance_bf16(a: &[f32], b: &[u16]) -> f32 {
         sum(a, b, |a, b| (a - from_bf16(b)) * (a - from_bf16(b)))
     }
 
     /// Of the residual `a - b`: its L1 norm, and the product of its signs with `b`.
-    pub fn residual_sums(a: &[f32], b: &[u16]) -> (f32, f32) {
+    pub(crate) fn residual_sums(a: &[f32], b: &[u16]) -> (f32, f32) {
         let signed = |a, b| if a > from_bf16(b) { from_bf16(b) } else { -from_bf16(b) };
         (sum(a, b, |a, b| (a - from_bf16(b)).abs()), sum(a, b, signed))
     }
 
     /// Writes the signs of the residual `a - b` into one lane of a block.
-    pub fn set_signs(a: &[f32], b: &[u16], block: &mut [Group], lane: usize) {
+    pub(crate) fn set_signs(a: &[f32], b: &[u16], block: &mut [Group], lane: usize) {
         let parts = a.as_chunks::<LANES>().0.iter().zip(b.as_chunks::<LANES>().0);
         for ((a, b), groups) in parts.zip(block.as_chunks_mut::<{ LANES / 4 }>().0) {
             let mut signs = [0; LANES];
@@ -89,7 +89,7 @@ vectorized! {
 
     /// Applies a fixed orthogonal transform, which spreads each value over all dimensions. It is
     /// two rounds of sign flips and a Hadamard transform, in a form that suits any even length.
-    pub fn rotate(values: &mut [f32]) {
+    pub(crate) fn rotate(values: &mut [f32]) {
         let (mut other, passes) = (values.to_vec(), values.len().ilog2() / 2);
         for seed in [0x9e37_79b9_u32, 0x85eb_ca6b] {
             let scale = 1.0 / (1 << passes) as f32;
@@ -106,7 +106,7 @@ vectorized! {
     }
 
     /// Sums the magnitudes whose signs agree with each combination of bits, times `scale`.
-    pub fn fill_tables(values: &[[f32; 4]], scale: f32, tables: &mut [Group]) {
+    pub(crate) fn fill_tables(values: &[[f32; 4]], scale: f32, tables: &mut [Group]) {
         for (table, [a, b, c, d]) in tables.iter_mut().zip(values) {
             let four = [a * scale, b * scale, c * scale, d * scale];
             for bits in 0..16 {
@@ -123,7 +123,7 @@ vectorized! {
     /// Computes `weight * offset + slope * (scale * sum + shift)` in each lane, where `sum` adds up
     /// the table values of the code. Returns a bit for each result below `bound`. The second block
     /// is prefetched.
-    pub fn estimate(
+    pub(crate) fn estimate(
         blocks: [&[Group]; 2], tables: &[Group], factors: &[[f32; LANES]; 2], terms: [f32; 4],
         out: &mut [f32; LANES]
     ) -> u32 {
@@ -142,14 +142,14 @@ vectorized! {
 }
 
 #[inline(always)]
-pub fn set_bits(group: &mut Group, lane: usize, bits: u8) {
+pub(super) fn set_bits(group: &mut Group, lane: usize, bits: u8) {
     let (byte, shift) = (&mut group[lane % 16], lane / 16 * 4);
     *byte = *byte & !(15 << shift) | bits << shift;
 }
 
 /// Asks the processor to load the memory of `items`.
 #[inline]
-pub fn prefetch<T>(items: &[T]) {
+pub(crate) fn prefetch<T>(items: &[T]) {
     for offset in (0..size_of_val(items)).step_by(64) {
         let _line = items.as_ptr().cast::<i8>().wrapping_add(offset);
         #[cfg(target_arch = "x86_64")]

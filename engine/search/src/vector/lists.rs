@@ -54,7 +54,7 @@ const QUEUED: u32 = u32::MAX - 2;
 /// In place of a second list.
 const NO_HOST: u32 = u32::MAX;
 
-pub struct VectorIndex {
+pub(crate) struct VectorIndex {
     pub(super) kind: VectorField,
     slots: Vec<Slot>,
     queue: VecDeque<DocId>,
@@ -113,7 +113,7 @@ pub(super) struct Band {
 type Member = (DocId, Vec<f32>);
 
 impl VectorIndex {
-    pub fn new(kind: VectorField) -> VectorIndex {
+    pub(crate) fn new(kind: VectorField) -> VectorIndex {
         let (slots, queue, lists, free_lists, bands, unrefined) = Default::default();
         VectorIndex {
             kind,
@@ -131,35 +131,35 @@ impl VectorIndex {
         }
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let directories: usize =
             self.bands.iter().map(|it| it.directory.memory_bytes() + 2 * it.origin.len()).sum();
         self.bytes + directories + 4 * self.queue.capacity()
     }
 
     /// The steps of maintenance that remain.
-    pub fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         self.refinements_due + if self.can_assign_queued() { self.queue.len() } else { 0 }
     }
 
-    pub fn has_vector(&self, id: DocId) -> bool {
+    pub(crate) fn has_vector(&self, id: DocId) -> bool {
         self.assignment(id) != NO_VECTOR
     }
 
-    pub fn is_listed(&self, id: DocId) -> bool {
+    pub(crate) fn is_listed(&self, id: DocId) -> bool {
         self.assignment(id) < QUEUED
     }
 
-    pub fn has_unlisted(&self, slot: usize) -> bool {
+    pub(crate) fn has_unlisted(&self, slot: usize) -> bool {
         self.slots[slot].unlisted > 0
     }
 
-    pub fn are_all_listed(&self, slot: usize) -> bool {
+    pub(crate) fn are_all_listed(&self, slot: usize) -> bool {
         !self.has_unlisted(slot) && !self.slots[slot].has_gaps
     }
 
     /// Registers the next document of a segment, with all its vectors.
-    pub fn add(&mut self, id: DocId, values: &[f32]) {
+    pub(crate) fn add(&mut self, id: DocId, values: &[f32]) {
         let floats = values.len();
         let is_listable = self.kind.is_approximate
             && floats == self.kind.dimensions
@@ -181,7 +181,7 @@ impl VectorIndex {
         );
     }
 
-    pub fn remove(&mut self, id: DocId) {
+    pub(crate) fn remove(&mut self, id: DocId) {
         match self.assignment(id) {
             NO_VECTOR => return,
             EXACT | QUEUED => self.slots[id.slot()].unlisted -= 1,
@@ -194,13 +194,13 @@ impl VectorIndex {
         self.slots[id.slot()].assignments[id.local()] = EXACT;
     }
 
-    pub fn free_slot(&mut self, slot: usize) {
+    pub(crate) fn free_slot(&mut self, slot: usize) {
         let slot = std::mem::take(&mut self.slots[slot]);
         self.bytes -= 4 * (slot.assignments.capacity() + slot.hosts.capacity());
     }
 
     /// Moves the newest queued vector to a list.
-    pub fn assign_queued(&mut self, vectors: &VectorReader<'_>, budget: &mut Budget) {
+    pub(crate) fn assign_queued(&mut self, vectors: &VectorReader<'_>, budget: &mut Budget) {
         let count = if self.listed == 0 { LIST_LEN_MAX / 2 } else { 1 };
         let mut ids = Vec::new();
         for _ in 0..if self.can_assign_queued() { count } else { 0 } {
@@ -226,7 +226,7 @@ impl VectorIndex {
         }
     }
 
-    pub fn maintain(&mut self, vectors: &VectorReader<'_>, budget: &mut Budget) {
+    pub(crate) fn maintain(&mut self, vectors: &VectorReader<'_>, budget: &mut Budget) {
         while !budget.is_spent() && self.backlog() > 0 {
             if self.can_assign_queued() {
                 self.assign_queued(vectors, budget)
@@ -237,7 +237,7 @@ impl VectorIndex {
     }
 
     /// Returns true once all lists are freed.
-    pub fn drain(&mut self, budget: &mut Budget) -> bool {
+    pub(crate) fn drain(&mut self, budget: &mut Budget) -> bool {
         while !budget.is_spent() && self.lists.pop().is_some() {
             budget.spend(500);
         }

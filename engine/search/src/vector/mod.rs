@@ -214,7 +214,7 @@ impl VectorField {
 }
 
 impl VectorQuery {
-    pub fn new(field: usize, kind: &VectorField, blob: &[u8]) -> Result<VectorQuery> {
+    pub(crate) fn new(field: usize, kind: &VectorField, blob: &[u8]) -> Result<VectorQuery> {
         const START: &str = "Error parsing vector similarity query: query vector";
         let mut values = Vec::new();
         if !kind.decode(blob, &mut values) {
@@ -247,7 +247,7 @@ impl VectorQuery {
     }
 
     /// The distance to the nearest of a document's vectors, if that is within the radius.
-    pub fn distance(
+    pub(crate) fn distance(
         &self,
         (document, identifier): (&dyn Document, &str),
         (floats, doubles): &mut Buffers,

@@ -11,7 +11,7 @@ use crate::Budget;
 use crate::index::segment::DocId;
 
 /// Redis's default of EF_RUNTIME, which frameworks also send explicitly.
-pub const EFFORT_DEFAULT: usize = 10;
+pub(crate) const EFFORT_DEFAULT: usize = 10;
 
 /// At the default effort, the quota is `QUOTA_PER_ROOT * √vectors + QUOTA_MIN` codes. That gives
 /// a recall of 0.96 or more on shards of 30,000 to 500,000 text embeddings.
@@ -55,9 +55,9 @@ const DENSE_LISTS_MAX: usize = 4;
 
 /// A bit for each document id.
 #[derive(Default)]
-pub struct DocSet(pub Vec<u64>);
+pub(crate) struct DocSet(pub Vec<u64>);
 
-pub struct Probe {
+pub(crate) struct Probe {
     target: Arc<Target>,
     /// The codes estimate `scale * (distance + shift)`.
     scale: f32,
@@ -85,7 +85,7 @@ pub struct Probe {
 impl Probe {
     /// `eligible` is the number of listed vectors that pass the filter. `shards` is the number of
     /// shards over which the neighbors are spread at random. None is farther than `radius`.
-    pub fn new(
+    pub(crate) fn new(
         index: &VectorIndex,
         query: &VectorQuery,
         (eligible, shards): (usize, usize),
@@ -144,7 +144,7 @@ impl Probe {
 
     /// Returns the candidates once it is done, with probable lower bounds on distance, nearest
     /// last. It removes them from `eligible`, since most vectors are in two lists.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         index: &VectorIndex,
         query: &VectorQuery,

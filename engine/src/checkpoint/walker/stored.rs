@@ -31,11 +31,11 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         !self.awaited.is_empty()
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.awaited.len() >= READS_MAX || self.awaited_bytes >= CHECKPOINT_WAITING_BYTES_MAX
     }
 }

@@ -18,13 +18,13 @@ const NEIGHBOURS: [(i32, i32); 9] =
 /// More than the rounding error of any distance.
 const ROUNDING_M: f64 = 1.0;
 
-pub enum Shape {
+pub(super) enum Shape {
     Circle { radius_m: f64 },
     Box { half_width_m: f64, half_height_m: f64 },
     Polygon(Vec<Point>),
 }
 
-pub struct Area {
+pub(super) struct Area {
     pub center: Point,
     pub shape: Shape,
 }
@@ -38,7 +38,7 @@ struct Extent {
 
 impl Area {
     /// The distance from the center, if the point is inside.
-    pub fn distance_m(&self, point: Point) -> Option<f64> {
+    pub(crate) fn distance_m(&self, point: Point) -> Option<f64> {
         let center = self.center;
         let meridian_m = center.meridian_distance_m(point);
         let inside = match self.shape {
@@ -57,7 +57,7 @@ impl Area {
     }
 
     /// The cell of the center, and those of its neighbours that the area reaches.
-    pub fn cells(&self) -> SmallVec<[Cell; 9]> {
+    pub(super) fn cells(&self) -> SmallVec<[Cell; 9]> {
         let Extent { longitudes, latitudes, radius_m } = self.extent();
         let mut depth = depth_for(radius_m, self.center.latitude);
         let middle = Cell::around(self.center, depth);
@@ -123,7 +123,7 @@ impl Area {
 }
 
 /// The 3D mean of the corners, projected onto the sphere.
-pub fn centroid(corners: &[Point]) -> Point {
+pub(crate) fn centroid(corners: &[Point]) -> Point {
     let mut x = 0.0;
     let mut y = 0.0;
     let mut z = 0.0_f64;

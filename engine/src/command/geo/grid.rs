@@ -2,24 +2,24 @@
 
 use std::ops::Range;
 
-pub const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
-pub const LONGITUDE_MAX: f64 = 180.0;
+pub(crate) const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
+pub(crate) const LONGITUDE_MAX: f64 = 180.0;
 /// The edge of the Web Mercator projection.
-pub const LATITUDE_MAX: f64 = 85.051_128_78;
+pub(crate) const LATITUDE_MAX: f64 = 85.051_128_78;
 
 /// Bits of each coordinate in a score: 52 together, which a double holds exactly.
-pub const DEPTH_MAX: u32 = 26;
+pub(super) const DEPTH_MAX: u32 = 26;
 
 /// In degrees.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Point {
+pub(super) struct Point {
     pub longitude: f64,
     pub latitude: f64,
 }
 
 impl Point {
     /// The middle of the score's cell. Any score gives a valid point.
-    pub fn from_score(score: f64) -> Point {
+    pub(crate) fn from_score(score: f64) -> Point {
         let bits = if score < 0.0 { score as i64 as u64 } else { score as u64 };
         let cell = Cell { column: even_bits(bits >> 1), row: even_bits(bits), depth: DEPTH_MAX };
         let middle = |span: Range<f64>, max: f64| ((span.start + span.end) / 2.0).min(max);
@@ -29,12 +29,12 @@ impl Point {
         }
     }
 
-    pub fn score(self) -> f64 {
+    pub(super) fn score(self) -> f64 {
         Cell::around(self, DEPTH_MAX).bits() as f64
     }
 
     /// The standard geohash string, with latitudes up to ±90°. Its last character is padding.
-    pub fn standard_geohash(self) -> [u8; 11] {
+    pub(crate) fn standard_geohash(self) -> [u8; 11] {
         let row = index_of(self.latitude, 90.0, DEPTH_MAX);
         let bits = Cell { row, ..Cell::around(self, DEPTH_MAX) }.bits();
         std::array::from_fn(|at| {
@@ -44,7 +44,7 @@ impl Point {
     }
 
     /// The great-circle distance, by the haversine formula.
-    pub fn distance_m(self, other: Point) -> f64 {
+    pub(crate) fn distance_m(self, other: Point) -> f64 {
         let across = ((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0).sin();
         if across == 0.0 {
             return self.meridian_distance_m(other);
@@ -56,27 +56,27 @@ impl Point {
     }
 
     /// The distance from north to south.
-    pub fn meridian_distance_m(self, other: Point) -> f64 {
+    pub(crate) fn meridian_distance_m(self, other: Point) -> f64 {
         EARTH_RADIUS_M * (other.latitude.to_radians() - self.latitude.to_radians()).abs()
     }
 }
 
 /// A cell of the grid with 2^depth columns and rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cell {
+pub(super) struct Cell {
     column: u32,
     row: u32,
     depth: u32,
 }
 
 impl Cell {
-    pub fn around(point: Point, depth: u32) -> Cell {
+    pub(super) fn around(point: Point, depth: u32) -> Cell {
         let column = index_of(point.longitude, LONGITUDE_MAX, depth);
         Cell { column, row: index_of(point.latitude, LATITUDE_MAX, depth), depth }
     }
 
     /// A neighbour; the grid wraps around at its edges.
-    pub fn moved(self, east: i32, north: i32) -> Cell {
+    pub(super) fn moved(self, east: i32, north: i32) -> Cell {
         let step = |index: u32, by| match by {
             0 => index,
             _ => index.wrapping_add_signed(by) % (1 << self.depth),
@@ -84,16 +84,16 @@ impl Cell {
         Cell { column: step(self.column, east), row: step(self.row, north), ..self }
     }
 
-    pub fn longitudes(self) -> Range<f64> {
+    pub(crate) fn longitudes(self) -> Range<f64> {
         span_of(self.column, LONGITUDE_MAX, self.depth)
     }
 
-    pub fn latitudes(self) -> Range<f64> {
+    pub(crate) fn latitudes(self) -> Range<f64> {
         span_of(self.row, LATITUDE_MAX, self.depth)
     }
 
     /// The score range of the cell.
-    pub fn scores(self) -> Range<f64> {
+    pub(super) fn scores(self) -> Range<f64> {
         let shift = 2 * (DEPTH_MAX - self.depth);
         (self.bits() << shift) as f64..((self.bits() + 1) << shift) as f64
     }

@@ -11,14 +11,14 @@ use crate::value::ZSet;
 
 /// The command being parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub(super) enum Form {
     Radius { by_member: bool, may_store: bool },
     Search,
     SearchStore,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub(super) enum Order {
     NearestFirst,
     FarthestFirst,
 }
@@ -32,7 +32,7 @@ enum Origin {
 }
 
 #[derive(Default)]
-pub struct Query<'a> {
+pub(super) struct Query<'a> {
     origin: Option<Origin>,
     pub center: Point,
     /// Invariant: `Some` after parsing, if the key exists.
@@ -50,7 +50,11 @@ pub struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    pub fn parse(args: Args<'a>, form: Form, zset: Option<&ZSet>) -> Result<Self, CommandError> {
+    pub(super) fn parse(
+        args: Args<'a>,
+        form: Form,
+        zset: Option<&ZSet>,
+    ) -> Result<Self, CommandError> {
         let mut query = Query::default();
         let mut words = args.tail(match form {
             Form::Radius { by_member: true, .. } if zset.is_none() => 5,
@@ -172,7 +176,7 @@ impl<'a> Query<'a> {
     }
 
     /// The number of values that come with each member of the reply.
-    pub fn detail_count(&self) -> usize {
+    pub(crate) fn detail_count(&self) -> usize {
         [self.with_distance, self.with_hash, self.with_point].into_iter().map(usize::from).sum()
     }
 
@@ -195,7 +199,7 @@ impl<'a> Query<'a> {
 }
 
 /// Longitude and latitude, from the first two arguments.
-pub fn parse_point(words: Args<'_>) -> Result<Point, CommandError> {
+pub(crate) fn parse_point(words: Args<'_>) -> Result<Point, CommandError> {
     let (longitude, latitude) = (float(words.at(0))?, float(words.at(1))?);
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
         let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
@@ -205,7 +209,7 @@ pub fn parse_point(words: Args<'_>) -> Result<Point, CommandError> {
 }
 
 /// The length of a unit in metres.
-pub fn parse_unit(word: &[u8]) -> Result<f64, CommandError> {
+pub(crate) fn parse_unit(word: &[u8]) -> Result<f64, CommandError> {
     [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)]
         .into_iter()
         .find_map(|(name, metres)| word.eq_ignore_ascii_case(name.as_bytes()).then_some(metres))

@@ -46,7 +46,7 @@ pub fn georadiusbymember_ro(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// The position of GEORADIUS's target, if `option` names it. The last STORE or STOREDIST wins.
-pub fn target_position(args: Args<'_>, option: &str, mut at: usize) -> Option<usize> {
+pub(crate) fn target_position(args: Args<'_>, option: &str, mut at: usize) -> Option<usize> {
     let mut target = None;
     while at + 1 < args.len() {
         if args.is(at, "store") || args.is(at, "storedist") {

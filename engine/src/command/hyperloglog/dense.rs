@@ -7,17 +7,21 @@ use crate::command::vector::vectorized;
 const RANK_BITS: usize = 6;
 const RANK_MASK: u8 = (1 << RANK_BITS) - 1;
 
-pub const BYTES: usize = HEADER_BYTES + REGISTER_COUNT * RANK_BITS / 8;
+pub(super) const BYTES: usize = HEADER_BYTES + REGISTER_COUNT * RANK_BITS / 8;
 
 /// Raises a register to `rank`. Returns whether it was lower.
-pub fn raise(text: &mut Overlay<'_>, index: usize, rank: u8) -> bool {
+pub(super) fn raise(text: &mut Overlay<'_>, index: usize, rank: u8) -> bool {
     let Some((at, bytes)) = raised(|at| text.get(at), index, rank) else { return false };
     (at..).zip(bytes).for_each(|(at, byte)| text.set(at, byte));
     true
 }
 
 /// The two bytes that raise a lower register to `rank`, and their position.
-pub fn raised(get: impl Fn(usize) -> u8, index: usize, rank: u8) -> Option<(usize, [u8; 2])> {
+pub(super) fn raised(
+    get: impl Fn(usize) -> u8,
+    index: usize,
+    rank: u8,
+) -> Option<(usize, [u8; 2])> {
     let bit = HEADER_BYTES * 8 + index * RANK_BITS;
     let at = (bit / 8).min(BYTES - 2);
     let (window, shift) = (u16::from_le_bytes([get(at), get(at + 1)]), bit - at * 8);
@@ -26,7 +30,7 @@ pub fn raised(get: impl Fn(usize) -> u8, index: usize, rank: u8) -> Option<(usiz
 }
 
 /// A dense string with the header of `old`.
-pub fn pack(old: &[u8], registers: &Registers) -> Vec<u8> {
+pub(super) fn pack(old: &[u8], registers: &Registers) -> Vec<u8> {
     let mut text = old[..HEADER_BYTES].to_vec();
     text[FORM_AT] = DENSE;
     text.resize(BYTES, 0);
@@ -35,7 +39,7 @@ pub fn pack(old: &[u8], registers: &Registers) -> Vec<u8> {
 }
 
 /// Raises each register to that of a dense string.
-pub fn merge(text: &[u8], registers: &mut Registers) {
+pub(super) fn merge(text: &[u8], registers: &mut Registers) {
     merge_groups(text[HEADER_BYTES..].as_chunks().0, registers.as_chunks_mut().0);
 }
 

@@ -14,10 +14,10 @@ const SEED: u64 = 0xadc8_3b19;
 const LANES: usize = 128;
 
 /// The number of registers with each rank.
-pub struct Histogram(pub [u32; 64]);
+pub(super) struct Histogram(pub [u32; 64]);
 
 impl Histogram {
-    pub fn of(registers: &Registers) -> Histogram {
+    pub(super) fn of(registers: &Registers) -> Histogram {
         Histogram(count_ranks(registers))
     }
 }
@@ -45,14 +45,14 @@ vectorized! {
 }
 
 /// The register that an element belongs to, and its rank there.
-pub fn observe(element: &[u8]) -> (usize, u8) {
+pub(super) fn observe(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element, SEED);
     let zeros = (hash >> INDEX_BITS).trailing_zeros().min(TAIL_BITS as u32);
     (hash as usize % REGISTER_COUNT, zeros as u8 + 1)
 }
 
 /// The estimated number of distinct elements.
-pub fn estimate(Histogram(counts): &Histogram) -> i64 {
+pub(super) fn estimate(Histogram(counts): &Histogram) -> i64 {
     let all = REGISTER_COUNT as f64;
     let saturated = all * tau(1.0 - f64::from(counts[TAIL_BITS + 1]) / all);
     let ranked = counts[1..=TAIL_BITS].iter();

@@ -32,13 +32,13 @@ struct Run {
 
 /// A run shortly before the last change. Ascending changes search on from there.
 #[derive(Clone, Copy)]
-pub struct Cursor {
+pub(super) struct Cursor {
     at: usize,
     first_index: usize,
 }
 
 impl Cursor {
-    pub const START: Cursor = Cursor { at: HEADER_BYTES, first_index: 0 };
+    pub(super) const START: Cursor = Cursor { at: HEADER_BYTES, first_index: 0 };
 
     /// Skips pairs of a zero run and a ranked run, which make up most of a string. Avoids an
     /// unpredictable branch on the kind of zero run.
@@ -79,7 +79,7 @@ impl Cursor {
 }
 
 /// Visits the registers run by run. The runs must cover them exactly.
-pub fn visit(text: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> CommandResult {
+pub(super) fn visit(text: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> CommandResult {
     let (mut first, mut end) = (0, 0);
     for run in runs(text) {
         if first + run.len > REGISTER_COUNT {
@@ -93,7 +93,7 @@ pub fn visit(text: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> CommandRes
 }
 
 /// Raises a register to `rank`. Returns false if that needs the dense form.
-pub fn raise(
+pub(super) fn raise(
     text: &mut Cow<'_, [u8]>,
     cursor: &mut Cursor,
     index: usize,
@@ -121,7 +121,7 @@ pub fn raise(
 }
 
 /// The runs as PFDEBUG DECODE shows them.
-pub fn describe(text: &[u8]) -> String {
+pub(super) fn describe(text: &[u8]) -> String {
     let words = runs(text).map(|Run { rank, len, at, end }| match (rank, end - at) {
         (0, 1) => format!("z:{len}"),
         (0, _) => format!("Z:{len}"),

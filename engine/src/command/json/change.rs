@@ -16,19 +16,19 @@ const OVERFLOW: CommandError = CommandError::new("ERR numeric overflow");
 const NOT_A_NUMBER: CommandError = CommandError::new("ERR result is not a number");
 const OUT_OF_BOUNDS: CommandError = CommandError::new("ERR index out of bounds");
 
-pub fn numincrby(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn numincrby(call: &mut Call<'_, '_>) -> CommandResult {
     calculate(call, i128::checked_add, |a, b| a + b)
 }
 
-pub fn nummultby(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn nummultby(call: &mut Call<'_, '_>) -> CommandResult {
     calculate(call, i128::checked_mul, |a, b| a * b)
 }
 
-pub fn numpowby(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn numpowby(call: &mut Call<'_, '_>) -> CommandResult {
     calculate(call, |a, b| a.checked_pow(b.try_into().ok()?), f64::powf)
 }
 
-pub fn toggle(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn toggle(call: &mut Call<'_, '_>) -> CommandResult {
     let no_match = CommandError::new("ERR Path does not exist or not a bool");
     let plan = Plan::new(call.args.at(2), no_match);
     let is_legacy = plan.is_legacy;
@@ -42,7 +42,7 @@ pub fn toggle(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn strappend(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn strappend(call: &mut Call<'_, '_>) -> CommandResult {
     let (path, text) = match call.args.get(3) {
         Some(text) => (call.args.at(2), text),
         None => (&b"."[..], call.args.at(2)),
@@ -63,15 +63,15 @@ pub fn strappend(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn arrappend(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn arrappend(call: &mut Call<'_, '_>) -> CommandResult {
     insert(call, None)
 }
 
-pub fn arrinsert(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn arrinsert(call: &mut Call<'_, '_>) -> CommandResult {
     insert(call, Some(integer(call.args.at(3))?))
 }
 
-pub fn arrpop(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn arrpop(call: &mut Call<'_, '_>) -> CommandResult {
     let (format, at) = match call.args.get(3).filter(|_| call.args.is(2, "format")) {
         Some(word) => (Format::parse(word, "STRINGS", &call.reply)?, 4),
         None => (Format::Text, 2),
@@ -94,7 +94,7 @@ pub fn arrpop(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn arrtrim(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn arrtrim(call: &mut Call<'_, '_>) -> CommandResult {
     let (start, stop) = (integer(call.args.at(3))?, integer(call.args.at(4))?);
     let plan = Plan { moves_elements: true, ..Plan::new(call.args.at(2), NO_ARRAY) };
     metered(call, |call, budget| {
@@ -115,7 +115,7 @@ pub fn arrtrim(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// Parses an argument that is not stored as it is. Only for these does Redis add an error code.
-pub fn operand(text: &[u8]) -> Result<Packed> {
+pub(crate) fn operand(text: &[u8]) -> Result<Packed> {
     json::parse(text, None).map_err(|error| match error {
         json::Error::Syntax(message) => CommandError::from_text(format!("ERR {message}")),
         _ => error.into(),

@@ -26,7 +26,7 @@ pub(super) const NOT_A_STRING: CommandError =
     CommandError::new("WRONGTYPE wrong type of path value - expected string");
 
 /// Whether a JSON command may take long even on small documents.
-pub fn may_be_large(spec: &CommandSpec, args: Args<'_>) -> bool {
+pub(super) fn may_be_large(spec: &CommandSpec, args: Args<'_>) -> bool {
     let (first, stride) = match spec.name {
         "json.get" => (2, 1),
         "json.mset" => (2, 3),

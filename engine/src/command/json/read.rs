@@ -17,7 +17,7 @@ use crate::types::json::{TYPE, root};
 
 const NO_OBJECT: CommandError = CommandError::new("ERR Path does not exist or not an object");
 
-pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn get(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
         let (mut paths, mut args) = (SmallVec::<[&[u8]; 2]>::new(), call.args.iter_from(2));
         let (mut style, mut format) = (None::<Style<'_>>, Format::Text);
@@ -55,7 +55,7 @@ pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn mget(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn mget(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
         let last = call.args.len() - 1;
         let path = path_at(call.args, last);
@@ -73,7 +73,7 @@ pub fn mget(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn resp(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn resp(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
         let Some(root) = read_root(&mut call.space, call.args.at(1), budget)? else {
             call.reply.null();
@@ -89,7 +89,7 @@ pub fn resp(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn kind(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn kind(call: &mut Call<'_, '_>) -> CommandResult {
     if call.reply.is_resp3() {
         call.reply.array(1);
     }
@@ -110,25 +110,25 @@ pub fn kind(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn strlen(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn strlen(call: &mut Call<'_, '_>) -> CommandResult {
     length(call, Failures::standard(NOT_A_STRING), |value| match value {
         Value::String(text) => Some(text.as_bytes().len()),
         _ => None,
     })
 }
 
-pub fn arrlen(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn arrlen(call: &mut Call<'_, '_>) -> CommandResult {
     let failures = Failures::standard(NO_ARRAY);
     length(call, failures, |value| if let Value::Array(it) = value { Some(it.len()) } else { None })
 }
 
-pub fn objlen(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn objlen(call: &mut Call<'_, '_>) -> CommandResult {
     let wrong_type = CommandError::new("WRONGTYPE wrong type of path value - expected object");
     let failures = Failures { no_key: [Some(NO_OBJECT), None], no_match: None, wrong_type };
     length(call, failures, |it| if let Value::Object(it) = it { Some(it.len()) } else { None })
 }
 
-pub fn objkeys(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn objkeys(call: &mut Call<'_, '_>) -> CommandResult {
     let failures = Failures { no_match: None, ..Failures::standard(NO_OBJECT) };
     metered(call, |call, budget| {
         answer_each(call, budget, failures, |out, value| {
@@ -140,7 +140,7 @@ pub fn objkeys(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn arrindex(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn arrindex(call: &mut Call<'_, '_>) -> CommandResult {
     let bound = |at| call.args.get(at).map_or(Ok(0), integer);
     let (start, end) = (bound(4)?, bound(5)?);
     if call.args.len() > 6 {
@@ -167,7 +167,7 @@ pub fn arrindex(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn debug_memory(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn debug_memory(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
         let root = read_root(&mut call.space, call.args.at(2), budget)?;
         let path = path_at(call.args, 3)?;
@@ -183,7 +183,7 @@ pub fn debug_memory(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn debug_help(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn debug_help(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.array(2);
     call.reply.bulk(b"MEMORY <key> [path] - reports memory usage");
     call.reply.bulk(b"HELP                - this message");

@@ -8,7 +8,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::reply::Reply;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub(super) enum Format {
     /// JSON text.
     Text,
     /// RESP3 types for null, booleans and numbers, and JSON text for the rest.
@@ -21,7 +21,7 @@ pub enum Format {
 
 impl Format {
     /// Parses the argument of FORMAT. Each command has its own name for text.
-    pub fn parse(word: &[u8], text: &str, reply: &Reply<'_>) -> Result<Format> {
+    pub(super) fn parse(word: &[u8], text: &str, reply: &Reply<'_>) -> Result<Format> {
         match word {
             _ if !reply.is_resp3() => {
                 Err(CommandError::new("ERR FORMAT argument is not supported on RESP2"))
@@ -35,19 +35,19 @@ impl Format {
 }
 
 /// A reply whose writing is paid from the command's budget.
-pub struct Output<'a, 'r> {
+pub(super) struct Output<'a, 'r> {
     pub reply: &'a mut Reply<'r>,
     pub budget: &'a mut Budget,
     pub style: Option<&'a Style<'a>>,
 }
 
 impl<'a, 'r> Output<'a, 'r> {
-    pub fn new(reply: &'a mut Reply<'r>, budget: &'a mut Budget) -> Self {
+    pub(super) fn new(reply: &'a mut Reply<'r>, budget: &'a mut Budget) -> Self {
         Output { reply, budget, style: None }
     }
 
     #[inline]
-    pub fn text(
+    pub(super) fn text(
         &mut self,
         print: impl FnOnce(&mut Printer<'_>) -> std::result::Result<(), json::Error>,
     ) -> CommandResult {
@@ -55,13 +55,13 @@ impl<'a, 'r> Output<'a, 'r> {
         check_reply_length(self.reply)
     }
 
-    pub fn string(&mut self, text: Text<'_>) -> CommandResult {
+    pub(super) fn string(&mut self, text: Text<'_>) -> CommandResult {
         self.pay(text.as_bytes().len())?;
         self.reply.bulk(text.as_bytes());
         Ok(())
     }
 
-    pub fn value(&mut self, value: Value<'_>, format: Format) -> CommandResult {
+    pub(super) fn value(&mut self, value: Value<'_>, format: Format) -> CommandResult {
         self.pay(8)?;
         match (value, format) {
             (_, Format::Text)

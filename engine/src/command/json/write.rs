@@ -26,16 +26,16 @@ enum Mode {
     Merge,
 }
 
-pub fn set(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn set(call: &mut Call<'_, '_>) -> CommandResult {
     store(call, Mode::Always)
 }
 
-pub fn merge(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn merge(call: &mut Call<'_, '_>) -> CommandResult {
     store(call, Mode::Merge)
 }
 
 /// Each triple sees the earlier ones. An error leaves all keys unchanged.
-pub fn mset(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn mset(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.len() % 3 != 1 {
         return Err(wrong_arity("json.mset"));
     }
@@ -88,7 +88,7 @@ pub fn mset(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// As in Redis, removing the last member or element of the root removes the key.
-pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn del(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
         let (key, path) = (call.args.at(1), path_at(call.args, 2));
         let is_root = path.as_ref().is_ok_and(|path| path.is_root());
@@ -113,7 +113,7 @@ pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn clear(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn clear(call: &mut Call<'_, '_>) -> CommandResult {
     if call.args.len() > 3 {
         return Err(wrong_arity("json.clear"));
     }
@@ -137,7 +137,7 @@ pub fn clear(call: &mut Call<'_, '_>) -> CommandResult {
 
 /// Lets `plan` draft edits for the document, then applies and logs them, unless it fails.
 #[inline]
-pub fn with_draft<T>(
+pub(crate) fn with_draft<T>(
     editor: &mut Editor<'_, '_>,
     budget: &mut Budget,
     plan: impl FnOnce(&mut Draft<'_>, Value<'_>) -> Result<T>,

@@ -20,14 +20,14 @@ type Results = [Result<i64, CommandError>];
 type Deferred = Vec<(Sample, usize)>;
 
 /// The order of the keys matters only if a rule feeds one of them.
-pub fn is_possible(space: &mut Space<'_>, args: Args<'_>) -> bool {
+pub(crate) fn is_possible(space: &mut Space<'_>, args: Args<'_>) -> bool {
     args.iter_from(1).step_by(3).all(|key| {
         space.require_version(key, edits::MERGE_VERSION).is_ok()
             && series_at(space, key).is_none_or(|series| series.details().source.is_none())
     })
 }
 
-pub fn add_all(space: &mut Space<'_>, args: Args<'_>) -> Vec<Result<i64, CommandError>> {
+pub(super) fn add_all(space: &mut Space<'_>, args: Args<'_>) -> Vec<Result<i64, CommandError>> {
     let word = |place: usize, offset: usize| args.at(1 + 3 * place + offset);
     let mut places = Vec::from_iter(0..args.len() / 3);
     let mut results = vec![Ok(0); places.len()];

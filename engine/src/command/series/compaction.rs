@@ -24,7 +24,7 @@ use crate::types::series::{TYPE, edits, error};
 
 /// Bounds the log bytes of a rule's state and of one command's changes to its destination, except
 /// for the key, which they name up to five times.
-pub const RULE_LOG_BYTES: usize = 512;
+pub(crate) const RULE_LOG_BYTES: usize = 512;
 
 const NO_RULE: CommandError = error!("compaction rule does not exist");
 
@@ -48,7 +48,7 @@ pub fn existing(found: Result<Option<&Extension>, CommandError>) -> Result<&Seri
     }
 }
 
-pub fn create_rule(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn create_rule(call: &mut Call<'_, '_>) -> CommandResult {
     let (words, space) = (Words::new(call.args, 3), &mut call.space);
     if call.args.len() > 7 || !call.args.is(3, "aggregation") {
         return Err(words.wrong_arity());
@@ -81,7 +81,7 @@ pub fn create_rule(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// With spread leaders, a rule between shards is deleted only at the first key, at either end.
-pub fn delete_rule(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn delete_rule(call: &mut Call<'_, '_>) -> CommandResult {
     let from = call.args.at(1);
     let to = call.args.at(2);
     let space = &mut call.space;
@@ -121,7 +121,7 @@ pub fn rename(space: &mut Space<'_>, from: &[u8], to: &[u8]) -> Result<bool, Com
 }
 
 /// A series' details, without the rules that are known to have ended.
-pub fn details_in_force(space: &mut Space<'_>, key: &[u8]) -> Result<Details, CommandError> {
+pub(crate) fn details_in_force(space: &mut Space<'_>, key: &[u8]) -> Result<Details, CommandError> {
     let mut details = existing(space.peek_extension(key, &TYPE))?.details().clone();
     let mut has_ended = |other: &[u8], holds: &dyn Fn(&Series) -> bool| {
         linked(space, key, other).is_ok_and(|series| !series.is_some_and(holds))
@@ -170,11 +170,11 @@ pub fn linked<'s>(
 }
 
 /// The result so far of the open bucket of the rule from `source` to `key`.
-pub fn open_result(source: Option<&Series>, key: &[u8]) -> Option<Sample> {
+pub(crate) fn open_result(source: Option<&Series>, key: &[u8]) -> Option<Sample> {
     rule_to(source?, key)?.result(source?.last()?, None)
 }
 
-pub fn with_latest(series: &Series, latest: Option<Sample>) -> Cow<'_, Series> {
+pub(crate) fn with_latest(series: &Series, latest: Option<Sample>) -> Cow<'_, Series> {
     let mut series = Cow::Borrowed(series);
     if let Some(sample) = latest {
         // The open bucket is not stored, so it must not push other samples out of the retention.
@@ -226,7 +226,7 @@ pub fn prepare(
     Ok(work + if keys.is_empty() { 0 } else { bytes / RULE_LOG_BYTES })
 }
 
-pub fn closed_buckets(rules: &[Rule], last: Sample, next: Sample) -> Outputs {
+pub(crate) fn closed_buckets(rules: &[Rule], last: Sample, next: Sample) -> Outputs {
     let closed = rules.iter().filter(|rule| next.time > rule.buckets.around(last.time).1);
     let output = |rule: &Rule| {
         Some((rule.destination.clone(), Output::Put(vec![rule.result(last, Some(next))?])))
@@ -322,7 +322,7 @@ fn edit(space: &mut Space<'_>, key: &[u8], change: impl FnOnce(&mut Editor<'_, '
 }
 
 /// `None` for a cold series too, which has no rules.
-pub fn series_at<'s>(space: &'s mut Space<'_>, key: &[u8]) -> Option<&'s Series> {
+pub(crate) fn series_at<'s>(space: &'s mut Space<'_>, key: &[u8]) -> Option<&'s Series> {
     Series::in_value(space.peek(key)?.resident()?)
 }
 

@@ -11,7 +11,7 @@ use crate::types::series::rule::Rule;
 pub(super) use crate::types::series::stats::{Aggregation, Sample, Stats};
 use crate::types::series::{edits, error};
 
-pub const PARTLY_EXPIRED: CommandError = error!(
+pub(crate) const PARTLY_EXPIRED: CommandError = error!(
     "the sample's compaction bucket has partly left the retention period, and its function \
      cannot be updated without those samples"
 );
@@ -21,7 +21,7 @@ type Bucket = (i64, i64);
 
 /// The effect of one sample on a partly expired bucket.
 #[derive(Clone, Copy)]
-pub enum Fold {
+pub(super) enum Fold {
     Unchanged,
     /// The open bucket's new state, without the last sample.
     Open(Stats),
@@ -102,12 +102,12 @@ fn is_partial(series: &Series, rule: &Rule, time: i64) -> bool {
 }
 
 /// Whether every bucket that a change at `time` affects can be computed from its samples.
-pub fn are_whole(series: &Series, rule: &Rule, time: i64) -> bool {
+pub(crate) fn are_whole(series: &Series, rule: &Rule, time: i64) -> bool {
     !is_partial(series, rule, time) && has_whole_predecessor(series, rule, time)
 }
 
 /// The last number of an earlier `twa` bucket is interpolated towards the next one.
-pub fn has_whole_predecessor(series: &Series, rule: &Rule, time: i64) -> bool {
+pub(crate) fn has_whole_predecessor(series: &Series, rule: &Rule, time: i64) -> bool {
     let start = rule.buckets.around(time).0;
     rule.aggregation != Aggregation::Twa
         || series
@@ -116,7 +116,7 @@ pub fn has_whole_predecessor(series: &Series, rule: &Rule, time: i64) -> bool {
 }
 
 /// For each rule, the fold that `new` needs, if any. Call before it replaces `old`.
-pub fn plan_folds(
+pub(crate) fn plan_folds(
     series: &Series,
     old: Option<f64>,
     new: Sample,
@@ -243,7 +243,7 @@ impl Change {
 
 /// Updates the rules after the samples in these ascending spans have changed. A rule with a fold
 /// takes that. After a deletion, `deleted_within` is the earliest time that retention had kept.
-pub fn update_rules(
+pub(crate) fn update_rules(
     editor: &mut Editor<'_, '_>,
     spans: &[(i64, i64)],
     folds: &[Option<Fold>],

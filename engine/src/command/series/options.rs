@@ -15,41 +15,41 @@ const AGGREGATIONS_MAX: usize = 16;
 
 /// The arguments among which options are searched.
 #[derive(Clone)]
-pub struct Words<'a> {
+pub(crate) struct Words<'a> {
     pub args: Args<'a>,
     pub positions: std::ops::Range<usize>,
 }
 
 impl<'a> Words<'a> {
-    pub fn new(args: Args<'a>, first: usize) -> Words<'a> {
+    pub(crate) fn new(args: Args<'a>, first: usize) -> Words<'a> {
         Words { args, positions: first..args.len() }
     }
 
     /// The options from `first` up to a keyword.
-    pub fn before(args: Args<'a>, first: usize, keyword: &str) -> Words<'a> {
+    pub(crate) fn before(args: Args<'a>, first: usize, keyword: &str) -> Words<'a> {
         let end = Words::new(args, first).find(keyword).unwrap_or(args.len());
         Words { args, positions: first..end }
     }
 
-    pub fn find(&self, name: &str) -> Option<usize> {
+    pub(crate) fn find(&self, name: &str) -> Option<usize> {
         self.positions.clone().find(|at| self.args.is(*at, name))
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.find(name).is_some()
     }
 
     /// Empty beyond the end.
-    pub fn at(&self, position: usize) -> &'a [u8] {
+    pub(crate) fn at(&self, position: usize) -> &'a [u8] {
         self.args.get(position).unwrap_or_default()
     }
 
     /// The word after an option.
-    pub fn value(&self, name: &str) -> Option<&'a [u8]> {
+    pub(crate) fn value(&self, name: &str) -> Option<&'a [u8]> {
         self.find(name).map(|at| self.at(at + 1))
     }
 
-    pub fn wrong_arity(&self) -> CommandError {
+    pub(crate) fn wrong_arity(&self) -> CommandError {
         wrong_arity(&String::from_utf8_lossy(self.at(0)).to_lowercase())
     }
 
@@ -59,7 +59,7 @@ impl<'a> Words<'a> {
         Ok(self.find(name).map(word).transpose()?.map(<[u8]>::to_ascii_lowercase))
     }
 
-    pub fn policy(&self, name: &str) -> Result<Option<Policy>, CommandError> {
+    pub(crate) fn policy(&self, name: &str) -> Result<Option<Policy>, CommandError> {
         let Some(word) = self.value(name) else { return Ok(None) };
         require(!word.is_empty(), error!("Couldn't parse DUPLICATE_POLICY"))?;
         let known = Policy::ALL.iter().find(|it| word.eq_ignore_ascii_case(it.0.as_bytes()));
@@ -68,16 +68,16 @@ impl<'a> Words<'a> {
 }
 
 #[inline]
-pub fn require(holds: bool, error: CommandError) -> CommandResult {
+pub(crate) fn require(holds: bool, error: CommandError) -> CommandResult {
     if holds { Ok(()) } else { Err(error) }
 }
 
-pub fn parse_time(word: &[u8]) -> Option<i64> {
+pub(crate) fn parse_time(word: &[u8]) -> Option<i64> {
     parse_i64(word).filter(|time| *time >= 0)
 }
 
 /// Changes the settings that the options name. Any words after `words` are LABELS and its pairs.
-pub fn parse_settings(
+pub(crate) fn parse_settings(
     words: &Words<'_>,
     (mut options, mut details): (Options, Details),
 ) -> Result<(Options, Details), CommandError> {
@@ -141,7 +141,7 @@ fn parse_labels(pairs: Args<'_>) -> Result<Vec<u8>, CommandError> {
 
 /// Parses two times and the options after them. AGGREGATION has `lists` lists of functions, of
 /// which the result has the first.
-pub fn parse_range(words: &Words<'_>, lists: usize) -> Result<Range, CommandError> {
+pub(crate) fn parse_range(words: &Words<'_>, lists: usize) -> Result<Range, CommandError> {
     let [from, to] = [0, 1].map(|offset| words.at(words.positions.start + offset));
     let mut range = Range::new(
         if from == b"-" { 0 } else { parse_time(from).ok_or(error!("wrong fromTimestamp"))? },
@@ -180,7 +180,7 @@ pub fn parse_range(words: &Words<'_>, lists: usize) -> Result<Range, CommandErro
 }
 
 /// The first list of functions, and the duration after the last.
-pub fn parse_aggregation(
+pub(crate) fn parse_aggregation(
     words: &Words<'_>,
     lists: &std::ops::Range<usize>,
 ) -> Result<(Vec<Aggregation>, i64), CommandError> {
@@ -190,7 +190,7 @@ pub fn parse_aggregation(
     Ok((functions, duration))
 }
 
-pub fn parse_functions(list: &[u8]) -> Result<Vec<Aggregation>, CommandError> {
+pub(crate) fn parse_functions(list: &[u8]) -> Result<Vec<Aggregation>, CommandError> {
     let parse = |(index, name): (usize, &[u8])| {
         require(!name.is_empty(), error!("Empty aggregation type in list"))?;
         require(index < AGGREGATIONS_MAX, error!("Too many aggregation types"))?;

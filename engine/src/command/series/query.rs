@@ -34,7 +34,7 @@ use crate::types::series::scan::{ROW_NS, Range, SAMPLE_NS, Scan};
 pub(super) use crate::types::series::stats::{Aggregation, Sample, Stats};
 use crate::value::stream::Element;
 
-pub const UNREADABLE_KEYS: &str = "NOPERM TSDB: current user doesn't have read permission to one \
+pub(crate) const UNREADABLE_KEYS: &str = "NOPERM TSDB: current user doesn't have read permission to one \
     or more keys that match the specified filter";
 
 const OTHER_SHARD: CommandError = error!(
@@ -161,7 +161,7 @@ pub fn check_size(request: &Request, bytes: usize) -> search::Result<()> {
 }
 
 impl Query {
-    pub fn parse(db: u16, args: Args<'_>) -> Result<Query, CommandError> {
+    pub(crate) fn parse(db: u16, args: Args<'_>) -> Result<Query, CommandError> {
         let (filter, range) = (Filter::default(), Range::new(0, i64::MAX));
         let mut query = Query {
             db,
@@ -242,7 +242,7 @@ impl Query {
     }
 
     /// Writes the reply from the results of all shards, or nothing if that exceeds the budget.
-    pub fn merge(
+    pub(crate) fn merge(
         &self,
         reply: &mut Reply<'_>,
         (request, partial): (&Request, &Partial),
@@ -378,7 +378,7 @@ impl Query {
 
 impl Progress {
     /// Runs one slice at the shard's owner. `None` if the budget ends first.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         query: &Query,
         (shard, shard_count): (&mut Shard, usize),
@@ -392,7 +392,7 @@ impl Progress {
         Ok(is_done.then(|| std::mem::take(self).result))
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.result.bytes() + self.item.len()
     }
 

@@ -20,7 +20,7 @@ pub(super) use crate::types::series::stats::Aggregation;
 use crate::types::series::{TYPE, error};
 
 /// The values of one reply. With at most 53 bytes for each, it stays within `REPLY_BYTES_MAX`.
-pub const VALUES_MAX: usize = 16 << 20;
+pub(crate) const VALUES_MAX: usize = 16 << 20;
 /// The size of a reply is checked after this much work.
 pub const SLICE_NS: usize = 1_000_000;
 /// A usual size of a value in a reply.
@@ -66,7 +66,7 @@ impl Meter<'_> {
     }
 }
 
-pub fn check_value_count(count: usize) -> CommandResult {
+pub(crate) fn check_value_count(count: usize) -> CommandResult {
     if count <= VALUES_MAX {
         return Ok(());
     }
@@ -105,7 +105,7 @@ fn write_range(call: &mut Call<'_, '_>, range: &Range) -> CommandResult {
 }
 
 /// TS.NRANGE and TS.NREVRANGE: a row for each time, with the values of all keys.
-pub fn joined_range(call: &mut Call<'_, '_>, is_reversed: bool) -> CommandResult {
+pub(crate) fn joined_range(call: &mut Call<'_, '_>, is_reversed: bool) -> CommandResult {
     let Call { args, space, reply, bound, .. } = call;
     let count = parse_i64(args.at(1)).filter(|count| *count > 0);
     let count = count.ok_or(error!("numkeys must be a positive integer"))? as usize;
@@ -193,7 +193,7 @@ pub fn read(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn timeout_position(args: Args<'_>) -> Option<usize> {
+pub(crate) fn timeout_position(args: Args<'_>) -> Option<usize> {
     Words::new(args, 3).find("block").map(|at| at + 1).filter(|at| *at < args.len())
 }
 
@@ -281,11 +281,11 @@ fn field<'a, 'r>(reply: &'a mut Reply<'r>, name: &str) -> &'a mut Reply<'r> {
 }
 
 /// Entries are a map in RESP3. In RESP2 each is an array that begins with its name.
-pub fn begin_entries(reply: &mut Reply<'_>, count: usize) {
+pub(crate) fn begin_entries(reply: &mut Reply<'_>, count: usize) {
     if reply.is_resp3() { reply.map(count) } else { reply.array(count) }
 }
 
-pub fn begin_entry(reply: &mut Reply<'_>, name: &[u8], value_count: usize) {
+pub(crate) fn begin_entry(reply: &mut Reply<'_>, name: &[u8], value_count: usize) {
     if !reply.is_resp3() {
         reply.array(1 + value_count);
     }
@@ -295,7 +295,7 @@ pub fn begin_entry(reply: &mut Reply<'_>, name: &[u8], value_count: usize) {
     }
 }
 
-pub fn write_labels<'a>(
+pub(crate) fn write_labels<'a>(
     reply: &mut Reply<'_>,
     labels: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone,
 ) {
@@ -306,7 +306,7 @@ pub fn write_labels<'a>(
     }
 }
 
-pub fn write_row(reply: &mut Reply<'_>, time: i64, values: &[f64]) {
+pub(crate) fn write_row(reply: &mut Reply<'_>, time: i64, values: &[f64]) {
     reply.array(1 + values.len());
     reply.integer(time);
     values.iter().for_each(|value| write_value(reply, *value));

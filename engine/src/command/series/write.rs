@@ -15,10 +15,10 @@ use crate::types::series::rule::Rule;
 pub(super) use crate::types::series::stats::{Aggregation, Sample};
 use crate::types::series::{TYPE, edits, error};
 
-pub const NO_SERIES: CommandError = error!("the key is not a TSDB key");
+pub(crate) const NO_SERIES: CommandError = error!("the key is not a TSDB key");
 const EXPIRED: CommandError = error!("Timestamp is older than retention");
 
-pub fn create(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn create(call: &mut Call<'_, '_>) -> CommandResult {
     let edit = creation(&Words::before(call.args, 2, "labels"))?;
     require(!call.space.contains(call.args.at(1)), error!("key already exists"))?;
     create_with(&mut call.space, call.args.at(1), &edit)?;
@@ -26,7 +26,7 @@ pub fn create(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn alter(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn alter(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, words) = (call.args.at(1), Words::before(call.args, 2, "labels"));
     creation(&words)?;
     let series = existing(call.space.peek_extension(key, &TYPE))?;
@@ -46,7 +46,7 @@ pub fn alter(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn add(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn add(call: &mut Call<'_, '_>) -> CommandResult {
     let Call { args, space, reply, bound, .. } = call;
     let (key, sample) = (args.at(1), parse_sample(space, args.at(2), args.at(3))?);
     let policy = if args.len() > 4 { Words::new(*args, 4).policy("on_duplicate")? } else { None };
@@ -58,7 +58,7 @@ pub fn add(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn madd(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn madd(call: &mut Call<'_, '_>) -> CommandResult {
     let Call { args, space, reply, bound, .. } = call;
     if args.len() % 3 != 1 {
         return Err(wrong_arity("ts.madd"));
@@ -93,7 +93,7 @@ fn add_at(space: &mut Space<'_>, args: Args<'_>, at: usize) -> Result<i64, Comma
 }
 
 /// Adds a sample whose work has been admitted.
-pub fn add_admitted(
+pub(crate) fn add_admitted(
     space: &mut Space<'_>,
     key: &[u8],
     sample: Sample,
@@ -103,7 +103,7 @@ pub fn add_admitted(
 }
 
 /// TS.INCRBY and TS.DECRBY.
-pub fn increment(call: &mut Call<'_, '_>, sign: f64) -> CommandResult {
+pub(crate) fn increment(call: &mut Call<'_, '_>, sign: f64) -> CommandResult {
     let Call { args, space, reply, bound, .. } = call;
     let (key, mut words) = (args.at(1), Words::before(*args, 3, "labels"));
     let (mut time, end) = (words.value("timestamp"), args.len() - 2);
@@ -131,7 +131,7 @@ pub fn increment(call: &mut Call<'_, '_>, sign: f64) -> CommandResult {
     Ok(())
 }
 
-pub fn delete(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     let Call { args, space, reply, bound, .. } = call;
     let (key, range) = (args.at(1), parse_range(&Words::new(*args, 2), 1)?);
     let rules = compaction::details_in_force(space, key)?.rules;
@@ -184,7 +184,11 @@ fn add_first(space: &mut Space<'_>, words: &Words<'_>, first: Sample) -> Result<
     add_admitted(space, words.at(1), first)
 }
 
-pub fn parse_sample(space: &Space<'_>, time: &[u8], value: &[u8]) -> Result<Sample, CommandError> {
+pub(crate) fn parse_sample(
+    space: &Space<'_>,
+    time: &[u8],
+    value: &[u8],
+) -> Result<Sample, CommandError> {
     let is_nan =
         || ["nan", "-nan", "+nan"].iter().any(|it| value.eq_ignore_ascii_case(it.as_bytes()));
     let value =
@@ -287,7 +291,11 @@ fn append(editor: &mut Editor<'_, '_>, last: Sample, sample: Sample) -> Outputs 
     outputs
 }
 
-pub fn resolve_duplicate(old: Option<f64>, new: f64, policy: Policy) -> Result<f64, CommandError> {
+pub(crate) fn resolve_duplicate(
+    old: Option<f64>,
+    new: f64,
+    policy: Policy,
+) -> Result<f64, CommandError> {
     let Some(old) = old else { return Ok(new) };
     let are_alike = old.is_nan() == new.is_nan();
     match policy {

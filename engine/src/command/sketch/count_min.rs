@@ -10,13 +10,13 @@ use crate::types::sketch::{
     PAGE_BYTES, Sketch, double, integer, positions, reply_pairs, require, require_arity, within,
 };
 
-pub fn initbydim(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn initbydim(call: &mut Call<'_, '_>) -> CommandResult {
     check_new(call, "cms.initbydim")?;
     let width = within(call.args.at(2), 1.., "CMS: invalid width")?;
     create(call, width, within(call.args.at(3), 1.., "CMS: invalid depth")?)
 }
 
-pub fn initbyprob(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn initbyprob(call: &mut Call<'_, '_>) -> CommandResult {
     check_new(call, "cms.initbyprob")?;
     let fraction = |at, error| {
         let value = double(call.args.at(at), error)?;
@@ -44,7 +44,7 @@ fn create(call: &mut Call<'_, '_>, width: u64, depth: u64) -> CommandResult {
 }
 
 /// Counters saturate. The reply for an item whose counters all did is an error.
-pub fn incrby(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn incrby(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     require_arity(args.len().is_multiple_of(2), "cms.incrby")?;
     KIND.change(call, None, |draft, reply| {
@@ -66,7 +66,7 @@ pub fn incrby(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn query(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn query(call: &mut Call<'_, '_>) -> CommandResult {
     let mut items = call.args.iter_from(2);
     KIND.read(call, |draft, reply| {
         reply.array(items.len());
@@ -88,7 +88,7 @@ fn add(draft: &mut Draft<'_>, item: &[u8], increment: i64) -> Result<u32, Comman
     }))
 }
 
-pub fn merge(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn merge(call: &mut Call<'_, '_>) -> CommandResult {
     const OVERFLOW: CommandError = CommandError::new("CMS: MERGE overflow");
     let (weights, mut sources) = (parse_weights(call.args)?, Vec::new());
     call.bound.admit(weights.len())?;
@@ -140,7 +140,7 @@ fn sum_page(sources: &[(Sketch, i64)], number: usize, len: usize) -> Option<Vec<
     encode_counters(sums.into_iter())
 }
 
-pub fn info(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
     let [width, depth, total, ..] = KIND.existing(&mut call.space, call.args.at(1))?.fields;
     call.reply.map(3);
     reply_pairs(&mut call.reply, &[("width", width), ("depth", depth), ("count", total)]);

@@ -22,7 +22,7 @@ const DEFAULTS: [u64; 3] = [20, 2, 1];
 /// A filter with this many layers refuses insertions.
 const LAYERS_WHEN_FULL: u64 = 32;
 
-pub fn reserve(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn reserve(call: &mut Call<'_, '_>) -> CommandResult {
     require_arity(call.args.len() % 2 == 1, "cf.reserve")?;
     integer(call.args.at(2), "Bad capacity")?;
     let options @ [_, bucket_size, _] = parse_options(call.args)?;
@@ -53,7 +53,7 @@ fn new_fields(capacity: u64, [kicks, bucket_size, expansion]: [u64; 3]) -> Field
     [1, (capacity / bucket_size).next_power_of_two(), 0, 0, bucket_size, kicks, expansion, 0]
 }
 
-pub fn add<const NX: bool>(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn add<const NX: bool>(call: &mut Call<'_, '_>) -> CommandResult {
     add_items::<NX>(call, 2, Some(CAPACITY_DEFAULT), |reply, outcome| {
         reply.boolean(outcome == 1);
         require(outcome >= 0, "Filter is full")
@@ -61,7 +61,7 @@ pub fn add<const NX: bool>(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// As in Redis, the first letter of an option identifies it.
-pub fn insert<const NX: bool>(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn insert<const NX: bool>(call: &mut Call<'_, '_>) -> CommandResult {
     let name = if NX { "cf.insertnx" } else { "cf.insert" };
     let mut capacity = CAPACITY_DEFAULT;
     let mut creates = true;
@@ -106,16 +106,16 @@ fn add_items<const NX: bool>(
     })
 }
 
-pub fn exists(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn exists(call: &mut Call<'_, '_>) -> CommandResult {
     count_items(call, |reply, count| reply.boolean(count > 0))
 }
 
-pub fn mexists(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn mexists(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.array(call.args.len() - 2);
     exists(call)
 }
 
-pub fn count(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn count(call: &mut Call<'_, '_>) -> CommandResult {
     count_items(call, |reply, count| reply.count(count))
 }
 
@@ -130,7 +130,7 @@ fn count_items(call: &mut Call<'_, '_>, answer: fn(&mut Reply<'_>, usize)) -> Co
     Ok(())
 }
 
-pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn del(call: &mut Call<'_, '_>) -> CommandResult {
     require(KIND.exists(call).unwrap_or(false), "Not found")?;
     let item = Item::of(call.args.at(2));
     KIND.change(call, None, |draft, reply| {
@@ -138,13 +138,13 @@ pub fn del(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn compact(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn compact(call: &mut Call<'_, '_>) -> CommandResult {
     require(KIND.exists(call).unwrap_or(false), "Cuckoo filter was not found")?;
     call.reply.ok();
     KIND.change(call, None, |draft, _| cuckoo_filter::compact(draft, true))
 }
 
-pub fn info(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
     let filter = KIND.existing(&mut call.space, call.args.at(1))?;
     let [layers, buckets, items, deletes, bucket_size, kicks, expansion, _] = filter.fields;
     let pairs = [
@@ -163,7 +163,7 @@ pub fn info(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn debug(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn debug(call: &mut Call<'_, '_>) -> CommandResult {
     let filter = KIND.existing(&mut call.space, call.args.at(1))?;
     let [layers, buckets, items, deletes, bucket_size, kicks, expansion, _] = filter.fields;
     let line = format!(
@@ -175,7 +175,7 @@ pub fn debug(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// As in Redis, an empty filter has no chunks.
-pub fn scandump(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn scandump(call: &mut Call<'_, '_>) -> CommandResult {
     let iterator = within(call.args.at(2), .., BAD_POSITION)? as usize;
     let filter = KIND.existing(&mut call.space, call.args.at(1))?;
     let (next, bytes) = chunk(filter, iterator).filter(|_| filter.fields[ITEMS] > 0).unzip();
@@ -185,7 +185,7 @@ pub fn scandump(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn loadchunk(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn loadchunk(call: &mut Call<'_, '_>) -> CommandResult {
     let (iterator, bytes) = (integer(call.args.at(2), BAD_POSITION)?, call.args.at(3));
     require(iterator != 0, BAD_POSITION)?;
     if iterator == 1 {

@@ -12,13 +12,13 @@ const EMPTY: u8 = 0;
 
 /// A fingerprint, and a hash that selects the first of its two buckets in each layer.
 #[derive(Clone, Copy)]
-pub struct Item {
+pub(super) struct Item {
     fingerprint: u8,
     hash: usize,
 }
 
 impl Item {
-    pub fn of(bytes: &[u8]) -> Item {
+    pub(super) fn of(bytes: &[u8]) -> Item {
         let hash = murmur64a(bytes, 0);
         Item { fingerprint: 1 + (hash % 255) as u8, hash: hash as usize }
     }
@@ -60,14 +60,14 @@ impl Item {
     }
 }
 
-pub fn count(draft: &mut Draft<'_>, item: Item) -> Result<usize, CommandError> {
+pub(super) fn count(draft: &mut Draft<'_>, item: Item) -> Result<usize, CommandError> {
     spend_buckets(draft, 2 * draft.fields[LAYERS])?;
     let count = |item: Item, layer| item.matches(draft, layer, item.fingerprint).count();
     Ok(Layer::all(draft.fields).map(|it| count(item, it) + count(item.flipped(), it)).sum())
 }
 
 /// Returns false if there is no room, and the filter does not expand.
-pub fn insert(draft: &mut Draft<'_>, item: Item) -> Result<bool, CommandError> {
+pub(super) fn insert(draft: &mut Draft<'_>, item: Item) -> Result<bool, CommandError> {
     while !item.replace(draft, Layer::all(draft.fields).rev(), EMPTY, item.fingerprint)?
         && !kick(draft, item)?
     {
@@ -102,7 +102,7 @@ fn kick(draft: &mut Draft<'_>, mut item: Item) -> Result<bool, CommandError> {
 }
 
 /// Returns whether the item was found. Compacts once the deletions exceed a tenth of the items.
-pub fn delete(draft: &mut Draft<'_>, item: Item) -> Result<bool, CommandError> {
+pub(super) fn delete(draft: &mut Draft<'_>, item: Item) -> Result<bool, CommandError> {
     if !item.replace(draft, Layer::all(draft.fields).rev(), item.fingerprint, EMPTY)? {
         return Ok(false);
     }
@@ -117,7 +117,7 @@ pub fn delete(draft: &mut Draft<'_>, item: Item) -> Result<bool, CommandError> {
 
 /// Drains layers, last first, and drops empty ones at the end. Stops at the first layer that
 /// remains, unless `is_thorough`.
-pub fn compact(draft: &mut Draft<'_>, is_thorough: bool) -> CommandResult {
+pub(super) fn compact(draft: &mut Draft<'_>, is_thorough: bool) -> CommandResult {
     draft.fields[DELETES] = 0;
     for index in (1..draft.fields[LAYERS]).rev() {
         if drain(draft, index)? && index + 1 == draft.fields[LAYERS] {

@@ -16,7 +16,7 @@ use crate::types::sketch::{Fields, Kind, PAGE_BYTES, Sketch, begin_edit, put_wri
 const BLOCK_BYTES: usize = 32;
 /// A step is one access to the cells, or a scan of `STEP_BYTES`.
 const STEPS_PER_ELEMENT: usize = 4;
-pub const STEP_BYTES: usize = 64;
+pub(super) const STEP_BYTES: usize = 64;
 
 pub(super) struct Draft<'d> {
     pub fields: Fields,
@@ -89,7 +89,11 @@ impl Kind {
 }
 
 impl<'d> Draft<'d> {
-    pub fn new(base: &'d Sketch, bound: &'d mut WorkBound, settings: &'d Settings) -> Draft<'d> {
+    pub(super) fn new(
+        base: &'d Sketch,
+        bound: &'d mut WorkBound,
+        settings: &'d Settings,
+    ) -> Draft<'d> {
         let fields = base.fields;
         let blocks = BTreeMap::new();
         let writes = Vec::new();
@@ -97,7 +101,7 @@ impl<'d> Draft<'d> {
     }
 
     /// Declares work that is about to be done. Also fails if the overlay outgrows the free memory.
-    pub fn spend(&mut self, steps: usize) -> CommandResult {
+    pub(super) fn spend(&mut self, steps: usize) -> CommandResult {
         self.steps = self.steps.saturating_add(steps);
         self.bound.admit(self.steps / STEPS_PER_ELEMENT)?;
         // Changed bytes are in the overlay, in the edit and in the log.
@@ -106,13 +110,13 @@ impl<'d> Draft<'d> {
     }
 
     /// As [`Draft::spend`], for writing a long range.
-    pub fn spend_bytes(&mut self, bytes: usize) -> CommandResult {
+    pub(crate) fn spend_bytes(&mut self, bytes: usize) -> CommandResult {
         self.spend(bytes / BLOCK_BYTES)?;
         self.settings.check_growth(0, 4 * bytes)
     }
 
     /// The length of the cells for the current fields. Fails if they cannot grow that far.
-    pub fn checked_len(&self, kind: &Kind) -> Result<usize, CommandError> {
+    pub(crate) fn checked_len(&self, kind: &Kind) -> Result<usize, CommandError> {
         let len = (kind.cell_bytes)(&self.fields).ok_or(CommandError::new(kind.limit_error))?;
         kind.check_limit("the size in bytes", len, SKETCH_BYTES_MAX)?;
         if len as usize > self.base.cells.len() {
@@ -121,19 +125,19 @@ impl<'d> Draft<'d> {
         Ok(len as usize)
     }
 
-    pub fn get<const N: usize>(&self, offset: usize) -> [u8; N] {
+    pub(super) fn get<const N: usize>(&self, offset: usize) -> [u8; N] {
         let mut bytes = [0; N];
         self.copy_to(offset, &mut bytes);
         bytes
     }
 
-    pub fn bytes(&self, offset: usize, len: usize) -> Vec<u8> {
+    pub(super) fn bytes(&self, offset: usize, len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];
         self.copy_to(offset, &mut bytes);
         bytes
     }
 
-    pub fn copy_to(&self, offset: usize, out: &mut [u8]) {
+    pub(crate) fn copy_to(&self, offset: usize, out: &mut [u8]) {
         self.base.cells.copy_to(offset, out);
         let end = offset + out.len();
         for (&start, block) in self.blocks.range(offset - offset % BLOCK_BYTES..end) {
@@ -142,7 +146,7 @@ impl<'d> Draft<'d> {
         }
     }
 
-    pub fn set(&mut self, offset: usize, bytes: &[u8]) {
+    pub(super) fn set(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         for start in (offset - offset % BLOCK_BYTES..end).step_by(BLOCK_BYTES) {
             let block = self.blocks.entry(start).or_insert_with(|| block_of(self.base, start));
@@ -152,7 +156,7 @@ impl<'d> Draft<'d> {
     }
 
     /// A faster [`Draft::set`] for a range that the command does not access again.
-    pub fn set_final(&mut self, offset: usize, bytes: &[u8]) {
+    pub(crate) fn set_final(&mut self, offset: usize, bytes: &[u8]) {
         put_write(&mut self.writes, offset, bytes);
     }
 

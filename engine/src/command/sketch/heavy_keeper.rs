@@ -10,7 +10,7 @@ use crate::types::sketch::top_k::{
 use crate::types::sketch::{positions, words};
 
 /// Counts an item. Returns the name of the item that it displaces from the heap.
-pub fn add(
+pub(super) fn add(
     draft: &mut Draft<'_>,
     rng: &mut Rng,
     item: &[u8],
@@ -44,7 +44,7 @@ pub fn add(
     Ok((!least.is_vacant()).then_some(displaced))
 }
 
-pub fn count(draft: &mut Draft<'_>, item: &[u8]) -> Result<u32, CommandError> {
+pub(super) fn count(draft: &mut Draft<'_>, item: &[u8]) -> Result<u32, CommandError> {
     // As in Redis, an item in the heap ignores buckets that are below all counts in the heap.
     let (floor, own) = (find(draft, item)?.map_or(0, |_| entry(draft, 0).count), fingerprint(item));
     let buckets = buckets(draft, item)?.map(|offset| words(&draft.get::<BUCKET_BYTES>(offset)));
@@ -53,7 +53,7 @@ pub fn count(draft: &mut Draft<'_>, item: &[u8]) -> Result<u32, CommandError> {
 }
 
 /// The item's index in the heap.
-pub fn find(draft: &mut Draft<'_>, item: &[u8]) -> Result<Option<usize>, CommandError> {
+pub(super) fn find(draft: &mut Draft<'_>, item: &[u8]) -> Result<Option<usize>, CommandError> {
     let (len, own) = (draft.fields[K] as usize * ENTRY_BYTES, fingerprint(item));
     draft.spend(1 + (len / 4 + item.len()) / STEP_BYTES)?;
     let heap = draft.bytes(entry_offset(&draft.fields, 0), len);
@@ -65,13 +65,13 @@ pub fn find(draft: &mut Draft<'_>, item: &[u8]) -> Result<Option<usize>, Command
     Ok(None)
 }
 
-pub fn name(draft: &mut Draft<'_>, entry: Entry) -> Result<Vec<u8>, CommandError> {
+pub(super) fn name(draft: &mut Draft<'_>, entry: Entry) -> Result<Vec<u8>, CommandError> {
     let (offset, len) = entry.name(&draft.fields);
     draft.spend(1 + len / STEP_BYTES)?;
     Ok(draft.bytes(offset, len))
 }
 
-pub fn heap(draft: &mut Draft<'_>) -> Result<Vec<Entry>, CommandError> {
+pub(super) fn heap(draft: &mut Draft<'_>) -> Result<Vec<Entry>, CommandError> {
     draft.spend(draft.fields[K] as usize)?;
     Ok(entries(&draft.fields, |offset, len| draft.bytes(offset, len)))
 }

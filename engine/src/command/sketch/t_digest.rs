@@ -14,7 +14,7 @@ use crate::types::sketch::{double, integer, reply_pairs, require, require_arity,
 
 const BAD_KEYWORD: &str = "ERR T-Digest: wrong keyword";
 
-pub fn create(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn create(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     require_arity(matches!(args.len(), 2 | 4), "tdigest.create")?;
     require(!KIND.exists(call)?, "ERR T-Digest: key already exists")?;
@@ -29,7 +29,7 @@ fn parse_compression(word: &[u8]) -> Result<u64, CommandError> {
     KIND.check_limit("the compression", value, T_DIGEST_COMPRESSION_MAX).map(|()| value)
 }
 
-pub fn reset(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn reset(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.ok();
     KIND.change(call, None, |draft, _| {
         draft.fields = empty(draft.fields[COMPRESSION]);
@@ -37,7 +37,7 @@ pub fn reset(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn add(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn add(call: &mut Call<'_, '_>) -> CommandResult {
     let mut words = call.args.iter_from(2);
     call.reply.ok();
     KIND.change(call, None, |draft, _| {
@@ -50,7 +50,7 @@ pub fn add(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// As in Redis, unknown options are ignored if there is a known one.
-pub fn merge(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn merge(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     integer(args.at(2), "ERR T-Digest: error parsing numkeys")?;
     let count = within(args.at(2), 1.., "ERR T-Digest: numkeys needs to be a positive integer")?;
@@ -83,11 +83,11 @@ pub fn merge(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn min(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn min(call: &mut Call<'_, '_>) -> CommandResult {
     reply_extreme(call, MIN)
 }
 
-pub fn max(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn max(call: &mut Call<'_, '_>) -> CommandResult {
     reply_extreme(call, MAX)
 }
 
@@ -97,7 +97,7 @@ fn reply_extreme(call: &mut Call<'_, '_>, field: usize) -> CommandResult {
     Ok(())
 }
 
-pub fn quantile(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn quantile(call: &mut Call<'_, '_>) -> CommandResult {
     answer_each(call, |digest, word, reply| {
         let quantile = double(word, "ERR T-Digest: error parsing quantile")?;
         require((0.0..=1.0).contains(&quantile), "ERR T-Digest: quantile should be in [0,1]")?;
@@ -106,7 +106,7 @@ pub fn quantile(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn cdf(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn cdf(call: &mut Call<'_, '_>) -> CommandResult {
     answer_each(call, |digest, word, reply| {
         let value = double(word, "ERR T-Digest: error parsing cdf")?;
         reply.double(digest.rank_of(value) / digest.total);
@@ -114,7 +114,7 @@ pub fn cdf(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn rank<const REVERSE: bool>(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn rank<const REVERSE: bool>(call: &mut Call<'_, '_>) -> CommandResult {
     answer_each(call, |digest, word, reply| {
         let value = double(word, "ERR T-Digest: error parsing value")?;
         let (is_before_first, rank) = match REVERSE {
@@ -130,7 +130,7 @@ pub fn rank<const REVERSE: bool>(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn byrank<const REVERSE: bool>(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn byrank<const REVERSE: bool>(call: &mut Call<'_, '_>) -> CommandResult {
     answer_each(call, |digest, word, reply| {
         let rank = integer(word, "ERR T-Digest: error parsing rank")? as f64;
         require(rank >= 0.0, "ERR T-Digest: rank needs to be non negative")?;
@@ -144,7 +144,7 @@ pub fn byrank<const REVERSE: bool>(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn trimmed_mean(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn trimmed_mean(call: &mut Call<'_, '_>) -> CommandResult {
     let digest = distribution(call)?;
     let low = double(call.args.at(2), "ERR T-Digest: error parsing low_cut_percentile")?;
     let high = double(call.args.at(3), "ERR T-Digest: error parsing high_cut_percentile")?;
@@ -156,7 +156,7 @@ pub fn trimmed_mean(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-pub fn info(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
     let fields = KIND.existing(&mut call.space, call.args.at(1))?.fields;
     let [compression, _, _, nodes, weight, merged_nodes, merged_weight, passes] = fields;
     let pairs = [

@@ -17,7 +17,7 @@ const BAD_INCREMENT: &str = concat!(
     "                            and smaller or equal to 100,000"
 );
 
-pub fn reserve(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn reserve(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     require_arity(matches!(args.len(), 3 | 6), "topk.reserve")?;
     require(call.space.peek(args.at(1)).is_none(), "TopK: key already exists")?;
@@ -31,11 +31,11 @@ pub fn reserve(call: &mut Call<'_, '_>) -> CommandResult {
     KIND.create(call, [k, width, depth, decay.to_bits(), 0, 0, 0, 0])
 }
 
-pub fn add(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn add(call: &mut Call<'_, '_>) -> CommandResult {
     add_items(call, call.args.iter_from(2).map(|item| (item, &b"1"[..])))
 }
 
-pub fn incrby(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn incrby(call: &mut Call<'_, '_>) -> CommandResult {
     require_arity(call.args.len().is_multiple_of(2), "topk.incrby")?;
     add_items(call, call.args.iter_from(2).zip(call.args.iter_from(3)).step_by(2))
 }
@@ -55,7 +55,7 @@ fn add_items<'a>(
     })
 }
 
-pub fn query(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn query(call: &mut Call<'_, '_>) -> CommandResult {
     let mut items = call.args.iter_from(2);
     KIND.read(call, |draft, reply| {
         reply.array(items.len());
@@ -65,7 +65,7 @@ pub fn query(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn count(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn count(call: &mut Call<'_, '_>) -> CommandResult {
     let mut items = call.args.iter_from(2);
     KIND.read(call, |draft, reply| {
         reply.array(items.len());
@@ -76,7 +76,7 @@ pub fn count(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 /// As in Redis, any prefix of WITHCOUNT is accepted.
-pub fn list(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn list(call: &mut Call<'_, '_>) -> CommandResult {
     require_arity(call.args.len() <= 3, "topk.list")?;
     let option = call.args.get(2);
     let is_prefix = |word: &[u8]| b"withcount"[..word.len().min(9)].eq_ignore_ascii_case(word);
@@ -96,7 +96,7 @@ pub fn list(call: &mut Call<'_, '_>) -> CommandResult {
     })
 }
 
-pub fn info(call: &mut Call<'_, '_>) -> CommandResult {
+pub(crate) fn info(call: &mut Call<'_, '_>) -> CommandResult {
     let [k, width, depth, decay, ..] = KIND.existing(&mut call.space, call.args.at(1))?.fields;
     call.reply.map(4);
     reply_pairs(&mut call.reply, &[("k", k), ("width", width), ("depth", depth)]);

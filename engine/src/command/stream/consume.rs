@@ -226,33 +226,33 @@ pub(super) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    pub fn new(group: &'a [u8], consumer: &'a [u8], now_ms: i64) -> Batch<'a> {
+    pub(super) fn new(group: &'a [u8], consumer: &'a [u8], now_ms: i64) -> Batch<'a> {
         Batch { group, consumer, now_ms, deliveries: Vec::new(), dropped: Vec::new() }
     }
 
-    pub fn deliver(&mut self, delivery: Delivery) {
+    pub(super) fn deliver(&mut self, delivery: Delivery) {
         self.deliveries.reserve(size_of::<Delivery>());
         delivery.put(&mut self.deliveries);
     }
 
     /// Removes a deleted entry from the pending list.
-    pub fn drop_pending(&mut self, id: Id) {
+    pub(crate) fn drop_pending(&mut self, id: Id) {
         id.put(&mut self.dropped);
     }
 
-    pub fn dropped(&self) -> Ids<'_> {
+    pub(super) fn dropped(&self) -> Ids<'_> {
         Ids::new(&self.dropped)
     }
 
     /// Whether one more fits in the reply and the log entry. If not, the command stops early.
-    pub fn has_room(&self, stream: &StreamUpdate<'_>, reply: &Reply<'_>) -> bool {
+    pub(super) fn has_room(&self, stream: &StreamUpdate<'_>, reply: &Reply<'_>) -> bool {
         reply.position() <= REPLY_BYTES_MAX
             && stream.has_room(self.deliveries.len() + self.dropped.len())
     }
 
     /// Applies the changes and updates the consumer's seen time. With `are_new`, deliveries also
     /// update its active time.
-    pub fn finish(self, stream: &mut StreamUpdate<'_>, are_new: bool) {
+    pub(super) fn finish(self, stream: &mut StreamUpdate<'_>, are_new: bool) {
         let Batch { group, consumer, now_ms, .. } = self;
         let before = stream.group(group).and_then(|group| group.consumer(consumer));
         let has_deliveries = !self.deliveries.is_empty();

@@ -13,45 +13,45 @@ const INVALID_ID: CommandError =
 const ID_BYTES_MAX: usize = 127;
 
 /// A cursor over a command's arguments.
-pub struct Options<'a> {
+pub(super) struct Options<'a> {
     args: Args<'a>,
     pub at: usize,
 }
 
 impl<'a> Options<'a> {
-    pub fn new(args: Args<'a>, at: usize) -> Options<'a> {
+    pub(super) fn new(args: Args<'a>, at: usize) -> Options<'a> {
         Options { args, at }
     }
 
-    pub fn left(&self) -> usize {
+    pub(super) fn left(&self) -> usize {
         self.args.len().saturating_sub(self.at)
     }
 
     /// Consumes the next argument if it is `name` and at least `following` more remain.
-    pub fn accept(&mut self, name: &str, following: usize) -> bool {
+    pub(super) fn accept(&mut self, name: &str, following: usize) -> bool {
         let is_next = self.left() > following && self.args.is(self.at, name);
         self.at += usize::from(is_next);
         is_next
     }
 
     /// Consumes the next argument, which must exist.
-    pub fn word(&mut self) -> &'a [u8] {
+    pub(super) fn word(&mut self) -> &'a [u8] {
         self.at += 1;
         self.args.at(self.at - 1)
     }
 
     /// Consumes an integer. Fails with `error` if it is negative.
-    pub fn unsigned(&mut self, error: &'static str) -> Result<u64, CommandError> {
+    pub(super) fn unsigned(&mut self, error: &'static str) -> Result<u64, CommandError> {
         u64::try_from(integer(self.word())?).map_err(|_| CommandError::new(error))
     }
 
     /// Consumes an integer, or fails with `error`.
-    pub fn integer_or(&mut self, error: &'static str) -> Result<i64, CommandError> {
+    pub(super) fn integer_or(&mut self, error: &'static str) -> Result<i64, CommandError> {
         parse_i64(self.word()).ok_or(CommandError::new(error))
     }
 
     /// Consumes KEEPREF, DELREF or ACKED, unless one of them was given before.
-    pub fn accept_references(&mut self, given: &mut Option<References>) -> bool {
+    pub(crate) fn accept_references(&mut self, given: &mut Option<References>) -> bool {
         use References::{Acknowledged, Delete, Keep};
         if given.is_some() {
             return false;
@@ -64,7 +64,7 @@ impl<'a> Options<'a> {
 
 /// The rule for deleting an entry that groups still refer to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum References {
+pub(super) enum References {
     /// KEEPREF: delete the entry, but leave it in pending lists.
     #[default]
     Keep,
@@ -75,12 +75,12 @@ pub enum References {
 }
 
 /// `ms` or `ms-seq`.
-pub fn id(text: &[u8]) -> Result<Id, CommandError> {
+pub(super) fn id(text: &[u8]) -> Result<Id, CommandError> {
     id_with(text, 0)
 }
 
 /// As [`id`], or `-` or `+`.
-pub fn bound(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
+pub(super) fn bound(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
     match text {
         b"-" => Ok(Id::ZERO),
         b"+" => Ok(Id::MAX),
@@ -89,20 +89,20 @@ pub fn bound(text: &[u8], missing_seq: u64) -> Result<Id, CommandError> {
 }
 
 /// The first id of a range; `(` excludes the one that is named.
-pub fn start(text: &[u8]) -> Result<Id, CommandError> {
+pub(super) fn start(text: &[u8]) -> Result<Id, CommandError> {
     let Some(excluded) = text.strip_prefix(b"(") else { return bound(text, 0) };
     id(excluded)?.next().ok_or(CommandError::new("ERR invalid start ID for the interval"))
 }
 
 /// The last id of a range.
-pub fn end(text: &[u8]) -> Result<Id, CommandError> {
+pub(super) fn end(text: &[u8]) -> Result<Id, CommandError> {
     let Some(excluded) = text.strip_prefix(b"(") else { return bound(text, u64::MAX) };
     let end = id_with(excluded, u64::MAX)?.previous();
     end.ok_or(CommandError::new("ERR invalid end ID for the interval"))
 }
 
 /// The milliseconds of `ms-*`.
-pub fn partial_id(text: &[u8]) -> Option<u64> {
+pub(crate) fn partial_id(text: &[u8]) -> Option<u64> {
     let (ms, seq) = split(text)?;
     number(ms).filter(|_| seq == Some(b"*"))
 }

@@ -119,12 +119,12 @@ fn resolve(id: &[u8], stream: Option<&Stream>) -> Result<Id, CommandError> {
 }
 
 /// The position of BLOCK's timeout in XREAD or XREADGROUP.
-pub fn timeout_position(args: Args<'_>) -> Option<usize> {
+pub(crate) fn timeout_position(args: Args<'_>) -> Option<usize> {
     Read::parse(args, 0).ok()?.timeout_at
 }
 
 /// The position of STREAMS. A group or a consumer may have that name too.
-pub fn streams_position(args: Args<'_>) -> Option<usize> {
+pub(crate) fn streams_position(args: Args<'_>) -> Option<usize> {
     Some(Read::parse(args, 0).ok()?.keys.start - 1)
 }
 
@@ -168,7 +168,7 @@ impl Totals {
 }
 
 impl<'a> Read<'a> {
-    pub fn parse(args: Args<'a>, now_ms: i64) -> Result<Read<'a>, CommandError> {
+    pub(super) fn parse(args: Args<'a>, now_ms: i64) -> Result<Read<'a>, CommandError> {
         let has_group = !args.is(0, "xread");
         let check_group = |option: &[u8]| {
             let text =
@@ -229,7 +229,7 @@ impl<'a> Read<'a> {
     }
 
     /// Call before the reply's first byte.
-    pub fn begin(&mut self, reply: &Reply<'_>) {
+    pub(super) fn begin(&mut self, reply: &Reply<'_>) {
         if let Some(totals) = &mut self.totals {
             totals.bytes_max = totals.bytes_max.saturating_add(reply.position());
         }
@@ -237,7 +237,7 @@ impl<'a> Read<'a> {
 
     /// Whether MAXCOUNT and MAXSIZE allow another entry. They always allow the first.
     #[inline]
-    pub fn has_room(&self, reply: &Reply<'_>) -> bool {
+    pub(super) fn has_room(&self, reply: &Reply<'_>) -> bool {
         self.totals.as_ref().is_none_or(|it| {
             let bytes = reply.position() + reply.left_out_bytes();
             it.count == 0 || it.count < it.count_max && bytes < it.bytes_max
@@ -246,14 +246,14 @@ impl<'a> Read<'a> {
 
     /// As [`Read::has_room`], and counts the entry.
     #[inline]
-    pub fn admit_entry(&mut self, reply: &Reply<'_>) -> bool {
+    pub(crate) fn admit_entry(&mut self, reply: &Reply<'_>) -> bool {
         let has_room = self.has_room(reply);
         self.totals.iter_mut().for_each(|totals| totals.count += 1);
         has_room
     }
 
     /// Each key with its id.
-    pub fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+    pub(super) fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         self.args.iter_from(self.keys.start).zip(self.args.iter_from(self.keys.end))
     }
 

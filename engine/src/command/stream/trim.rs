@@ -56,7 +56,7 @@ pub(super) struct TrimOptions {
 
 impl TrimOptions {
     /// Consumes the next option if it is a trimming option.
-    pub fn accept(&mut self, options: &mut Options<'_>) -> Result<bool, CommandError> {
+    pub(super) fn accept(&mut self, options: &mut Options<'_>) -> Result<bool, CommandError> {
         if options.accept("limit", 1) {
             self.limit = Some(options.unsigned("ERR The LIMIT argument must be >= 0.")?);
             return Ok(true);
@@ -78,7 +78,7 @@ impl TrimOptions {
         Ok(true)
     }
 
-    pub fn finish(self, limits: &EncodingLimits) -> Result<Option<Trim>, CommandError> {
+    pub(super) fn finish(self, limits: &EncodingLimits) -> Result<Option<Trim>, CommandError> {
         let TrimOptions { threshold, approximate, limit, references } = self;
         let limit = match limit {
             Some(1..) if threshold.is_none() => {
@@ -115,7 +115,7 @@ pub(super) struct Trim {
 
 impl Trim {
     /// KEEPREF drops whole nodes. The other modes examine each entry, and may be large.
-    pub fn admit(&self, stream: &StreamUpdate<'_>, bound: &mut WorkBound) -> CommandResult {
+    pub(super) fn admit(&self, stream: &StreamUpdate<'_>, bound: &mut WorkBound) -> CommandResult {
         if self.references == References::Keep || stream.len() <= bound.elements_max {
             return Ok(());
         }
@@ -123,7 +123,7 @@ impl Trim {
     }
 
     /// Returns the number of entries removed.
-    pub fn run(&self, stream: &mut StreamUpdate<'_>) -> usize {
+    pub(super) fn run(&self, stream: &mut StreamUpdate<'_>) -> usize {
         let len = stream.len();
         let Plan { prefix_len, scattered, pending, .. } = match self.references {
             References::Keep => Plan { prefix_len: self.count_oldest(stream), ..Plan::default() },

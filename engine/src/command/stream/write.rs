@@ -3,7 +3,7 @@
 use crate::reply::{Later, Reply};
 use crate::value::stream::{Id, StreamEntry, Word};
 
-pub fn id(reply: &mut Reply<'_>, id: Id) {
+pub(super) fn id(reply: &mut Reply<'_>, id: Id) {
     let (mut text, mut digits) = ([b'-'; 41], itoa::Buffer::new());
     let mut len = 0;
     for number in [id.ms, id.seq] {
@@ -14,13 +14,18 @@ pub fn id(reply: &mut Reply<'_>, id: Id) {
     reply.bulk(&text[..len - 1]);
 }
 
-pub fn entry(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
+pub(super) fn entry(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
     reply.array(2);
     id_and_pairs(reply, entry);
 }
 
 /// An entry as XREADGROUP with CLAIM gives it: with its idle time and its earlier deliveries.
-pub fn claimed_entry(reply: &mut Reply<'_>, entry: StreamEntry<'_>, idle_ms: i64, count: u64) {
+pub(crate) fn claimed_entry(
+    reply: &mut Reply<'_>,
+    entry: StreamEntry<'_>,
+    idle_ms: i64,
+    count: u64,
+) {
     reply.array(4);
     id_and_pairs(reply, entry);
     reply.integer(idle_ms);
@@ -37,7 +42,7 @@ fn id_and_pairs(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
 }
 
 /// Writes an array whose length is not known in advance.
-pub fn array<T>(
+pub(super) fn array<T>(
     reply: &mut Reply<'_>,
     items: impl Iterator<Item = T>,
     mut write: impl FnMut(&mut Reply<'_>, T),
@@ -51,14 +56,14 @@ pub fn array<T>(
 }
 
 /// Begins one stream of XREAD's reply: a pair in RESP2, a key of a map in RESP3.
-pub fn stream_name(reply: &mut Reply<'_>, key: &[u8]) {
+pub(crate) fn stream_name(reply: &mut Reply<'_>, key: &[u8]) {
     if !reply.is_resp3() {
         reply.array(2);
     }
     reply.bulk(key);
 }
 
-pub fn finish_streams(reply: &mut Reply<'_>, head: Later, len: usize) {
+pub(crate) fn finish_streams(reply: &mut Reply<'_>, head: Later, len: usize) {
     if reply.is_resp3() { reply.finish_map(head, len) } else { reply.finish_array(head, len) }
 }
 

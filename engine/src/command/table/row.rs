@@ -69,7 +69,7 @@ macro_rules! commands {
         })),*]
     };
     ($($name:literal $syntax:literal $columns:tt)*) => {
-        pub static COMMANDS: &[$crate::command::spec::CommandSpec] = {
+        pub(super) static COMMANDS: &[$crate::command::spec::CommandSpec] = {
             use $crate::command::{spec::CommandSpec, table::row::checked};
             commands!(@rows ""; $($name $syntax $columns)*)
         };

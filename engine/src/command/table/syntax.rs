@@ -102,7 +102,8 @@ impl Argument {
     }
 
     /// The minimum and maximum number of arguments matched. `None` means unbounded.
-    pub fn word_counts(&self) -> (usize, Option<usize>) {
+    #[cfg(test)]
+    pub(crate) fn word_counts(&self) -> (usize, Option<usize>) {
         let inner: Vec<_> = self.arguments.iter().map(Argument::word_counts).collect();
         let (mut min, mut max) = match self.kind {
             ArgumentKind::PureToken => (0, Some(0)),
@@ -120,13 +121,15 @@ impl Argument {
     }
 }
 
+#[cfg(test)]
 fn sum_of(counts: &[(usize, Option<usize>)]) -> (usize, Option<usize>) {
     let min = counts.iter().map(|(min, _)| min).sum();
     (min, counts.iter().try_fold(0, |sum, (_, max)| Some(sum + (*max)?)))
 }
 
 /// The minimum and maximum number of arguments after the command name.
-pub fn word_counts(arguments: &[Argument]) -> (usize, Option<usize>) {
+#[cfg(test)]
+pub(crate) fn word_counts(arguments: &[Argument]) -> (usize, Option<usize>) {
     sum_of(&arguments.iter().map(Argument::word_counts).collect::<Vec<_>>())
 }
 

@@ -8,7 +8,7 @@ use crate::types::series::edits::{DELETE, MERGE, MERGE_VERSION, PUT, expiry};
 use crate::types::series::stats::Sample;
 use crate::value::stream::Element;
 
-pub fn put(editor: &mut Editor<'_, '_>, sample: Sample) {
+pub(crate) fn put(editor: &mut Editor<'_, '_>, sample: Sample) {
     let mut edit = [PUT; 1 + Sample::BYTES];
     edit[1..].copy_from_slice(&sample.to_bytes());
     editor.edit_with(&[&edit], |value, _| value.with_object(|it: &mut Series| it.put(sample)));
@@ -16,7 +16,7 @@ pub fn put(editor: &mut Editor<'_, '_>, sample: Sample) {
 
 /// Puts samples in ascending order. With `may_merge` they are one edit, which rewrites each chunk
 /// once.
-pub fn put_all(editor: &mut Editor<'_, '_>, samples: &[Sample], may_merge: bool) {
+pub(crate) fn put_all(editor: &mut Editor<'_, '_>, samples: &[Sample], may_merge: bool) {
     if samples.len() < 2 || !may_merge {
         return samples.iter().for_each(|sample| put(editor, *sample));
     }
@@ -26,7 +26,7 @@ pub fn put_all(editor: &mut Editor<'_, '_>, samples: &[Sample], may_merge: bool)
     });
 }
 
-pub fn delete(editor: &mut Editor<'_, '_>, (from, to): (i64, i64)) {
+pub(crate) fn delete(editor: &mut Editor<'_, '_>, (from, to): (i64, i64)) {
     let mut edit = vec![DELETE];
     for time in [from, to] {
         (time as u64).put(&mut edit);
@@ -36,7 +36,7 @@ pub fn delete(editor: &mut Editor<'_, '_>, (from, to): (i64, i64)) {
 
 /// Deletes what retention hides. Call before a change that would reveal it.
 /// With `may_record`, a series with rules remembers up to when its samples have expired.
-pub fn delete_expired(editor: &mut Editor<'_, '_>, may_record: bool) {
+pub(crate) fn delete_expired(editor: &mut Editor<'_, '_>, may_record: bool) {
     let series = Series::of(editor);
     let horizon = series.horizon();
     if may_record

@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 1 << 20;
 const COUNTED_KEYS_MAX: usize = 16_384;
 
 #[derive(Default)]
-pub struct Filter(Vec<Expression>);
+pub(crate) struct Filter(Vec<Expression>);
 
 struct Expression {
     name: Box<[u8]>,
@@ -24,7 +24,7 @@ struct Expression {
 }
 
 impl Filter {
-    pub fn parse<'a>(
+    pub(crate) fn parse<'a>(
         words: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Result<Filter, CommandError> {
         let bytes: usize = words.clone().map(<[u8]>::len).sum();
@@ -40,7 +40,7 @@ impl Filter {
         Ok(filter)
     }
 
-    pub fn matches(&self, labels: &[u8]) -> bool {
+    pub(crate) fn matches(&self, labels: &[u8]) -> bool {
         self.0.iter().all(|Expression { name, values, is_required }| {
             let is_listed = |value: &[u8]| {
                 values
@@ -52,7 +52,7 @@ impl Filter {
     }
 
     /// The terms whose keys include all matches. `None` stands for all keys.
-    pub fn terms(&self, index: &LabelIndex) -> Vec<Option<u64>> {
+    pub(crate) fn terms(&self, index: &LabelIndex) -> Vec<Option<u64>> {
         let terms_of = |it: &Expression| {
             let values = it.values.as_ref().filter(|_| it.is_required)?;
             Some(Vec::from_iter(values.iter().map(|value| Some(term(&it.name, value)))))

@@ -18,7 +18,7 @@ const KEY_BYTES: usize = 62;
 const POSTING_BYTES: usize = 52;
 
 #[derive(Default)]
-pub struct LabelIndex {
+pub(crate) struct LabelIndex {
     terms_by_key: BTreeMap<Arc<[u8]>, Box<[u64]>>,
     postings: BTreeSet<(u64, Arc<[u8]>)>,
     pub bytes: usize,
@@ -28,7 +28,7 @@ pub(super) fn term(name: &[u8], value: &[u8]) -> u64 {
     xxh3_64_with_seed(value, xxh3_64(name))
 }
 
-pub fn terms_of(entry: &Entry) -> Box<[u64]> {
+pub(crate) fn terms_of(entry: &Entry) -> Box<[u64]> {
     let Some(series) = entry.resident().and_then(Series::in_value) else { return Box::default() };
     labels_in(&series.details().labels).map(|(name, value)| term(name, value)).collect()
 }
@@ -49,7 +49,7 @@ impl LabelIndex {
     }
 
     /// Frees up to `max` elements, and returns their number.
-    pub fn drain_slice(&mut self, max: usize) -> usize {
+    pub(crate) fn drain_slice(&mut self, max: usize) -> usize {
         let mut pop =
             || self.postings.pop_last().is_some() || self.terms_by_key.pop_last().is_some();
         (0..max).take_while(|_| pop()).count()

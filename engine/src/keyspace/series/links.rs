@@ -54,14 +54,14 @@ pub fn wants_latest(args: Args<'_>) -> bool {
 
 impl ShardLinks {
     #[inline]
-    pub fn attach(&mut self, table: &Arc<LinkTable>) {
+    pub(crate) fn attach(&mut self, table: &Arc<LinkTable>) {
         if self.table.is_none() {
             self.table = Some(table.clone());
             self.publish();
         }
     }
 
-    pub fn add(&mut self, key: &[u8], series: &Series) {
+    pub(crate) fn add(&mut self, key: &[u8], series: &Series) {
         self.has_seen_series = true;
         for other in series.details().linked_keys().map(slot_of).filter(|it| *it != slot_of(key)) {
             // The other series may be restored later, in a transaction that also writes to it.
@@ -72,7 +72,7 @@ impl ShardLinks {
         self.publish();
     }
 
-    pub fn for_child(&self) -> ShardLinks {
+    pub(crate) fn for_child(&self) -> ShardLinks {
         ShardLinks { table: self.table.clone(), unpublished: self.unpublished.clone(), ..*self }
     }
 

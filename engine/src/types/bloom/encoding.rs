@@ -9,12 +9,12 @@ use crate::rdb::{self, RdbError};
 use crate::types::{Edits, Extension, SendCommand};
 
 /// The first byte of an edit.
-pub const CREATE: u8 = 1;
-pub const GROW: u8 = 2;
-pub const ADD: u8 = 3;
+pub(crate) const CREATE: u8 = 1;
+pub(crate) const GROW: u8 = 2;
+pub(crate) const ADD: u8 = 3;
 const WRITE: u8 = 4;
 
-pub fn apply(value: &mut Extension, edit: &[u8], _: &mut Vec<Extension>) -> Option<()> {
+pub(crate) fn apply(value: &mut Extension, edit: &[u8], _: &mut Vec<Extension>) -> Option<()> {
     let (&code, arguments) = edit.split_first()?;
     if code == CREATE && value.is_blank() {
         *value = Extension::object(&TYPE, parse_header(arguments)?);
@@ -41,7 +41,7 @@ pub fn apply(value: &mut Extension, edit: &[u8], _: &mut Vec<Extension>) -> Opti
     })?
 }
 
-pub fn edits(value: &Extension) -> Edits {
+pub(crate) fn edits(value: &Extension) -> Edits {
     let filter = Filter::of(value).clone();
     let create = [&[CREATE][..], &header(&filter)].concat();
     let writes = filter.layers.into_iter().enumerate().flat_map(|(index, Layer { bitmap, .. })| {
@@ -52,7 +52,7 @@ pub fn edits(value: &Extension) -> Edits {
     Box::new(std::iter::once(create).chain(writes))
 }
 
-pub fn write_edit(layer: usize, offset: usize, bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn write_edit(layer: usize, offset: usize, bytes: &[u8]) -> Vec<u8> {
     let mut edit = vec![WRITE];
     put_varint(&mut edit, layer as u64);
     put_varint(&mut edit, offset as u64);
@@ -60,7 +60,7 @@ pub fn write_edit(layer: usize, offset: usize, bytes: &[u8]) -> Vec<u8> {
     edit
 }
 
-pub fn header(filter: &Filter) -> Vec<u8> {
+pub(crate) fn header(filter: &Filter) -> Vec<u8> {
     let mut out = filter.sum(|shape| shape.items).to_le_bytes().to_vec();
     let fields = [filter.layers.len() as u32, filter.options, filter.expansion];
     out.extend(fields.into_iter().flat_map(u32::to_le_bytes));
@@ -69,7 +69,7 @@ pub fn header(filter: &Filter) -> Vec<u8> {
 }
 
 /// The filter of a header, with all bits zero.
-pub fn parse_header(header: &[u8]) -> Option<Filter> {
+pub(crate) fn parse_header(header: &[u8]) -> Option<Filter> {
     let reader = &mut Reader::new(header);
     let (items, count) = (unsigned(reader, 8)?, unsigned(reader, 4)?);
     let mut filter = Filter::new(unsigned(reader, 4)? as u32, unsigned(reader, 4)? as u32)?;
@@ -79,7 +79,7 @@ pub fn parse_header(header: &[u8]) -> Option<Filter> {
     (count > 0 && reader.is_empty() && items == filter.sum(|shape| shape.items)).then_some(filter)
 }
 
-pub fn put_shape(out: &mut Vec<u8>, shape: &Shape) {
+pub(crate) fn put_shape(out: &mut Vec<u8>, shape: &Shape) {
     out.extend([shape.bytes(), shape.bits, shape.items].into_iter().flat_map(u64::to_le_bytes));
     out.extend([shape.error_rate, shape.bits_per_item].into_iter().flat_map(f64::to_le_bytes));
     out.extend((shape.hashes as u32).to_le_bytes());
@@ -107,7 +107,7 @@ fn unsigned(reader: &mut Reader<'_>, len: u32) -> Option<u64> {
 }
 
 /// The next iterator and the chunk that SCANDUMP returns. `None` after the last chunk.
-pub fn chunk(filter: &Filter, iterator: i64) -> Option<(i64, Vec<u8>)> {
+pub(crate) fn chunk(filter: &Filter, iterator: i64) -> Option<(i64, Vec<u8>)> {
     if iterator == 0 {
         return Some((1, header(filter)));
     }
@@ -117,14 +117,14 @@ pub fn chunk(filter: &Filter, iterator: i64) -> Option<(i64, Vec<u8>)> {
     Some((iterator + bytes.len() as i64, bytes))
 }
 
-pub fn load_commands(value: &Extension, key: &[u8], send: SendCommand<'_>) {
+pub(crate) fn load_commands(value: &Extension, key: &[u8], send: SendCommand<'_>) {
     let filter = Filter::of(value);
     for (iterator, bytes) in std::iter::successors(chunk(filter, 0), |it| chunk(filter, it.0)) {
         send(&[b"BF.LOADCHUNK", key, iterator.to_string().as_bytes(), &bytes]);
     }
 }
 
-pub fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
+pub(crate) fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
     let filter = Filter::of(value);
     out.unsigned(filter.sum(|shape| shape.items));
     out.unsigned(filter.layers.len() as u64);
@@ -142,7 +142,7 @@ pub fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
     }
 }
 
-pub fn read_rdb(input: &mut ModuleReader<'_, '_>, version: u16) -> rdb::Result<Extension> {
+pub(crate) fn read_rdb(input: &mut ModuleReader<'_, '_>, version: u16) -> rdb::Result<Extension> {
     const INVALID: RdbError = RdbError::Malformed("Bloom filter");
     let narrow = |number: u64| u32::try_from(number).map_err(|_| INVALID);
     let items = input.unsigned()?;

@@ -8,9 +8,9 @@ use crate::types::bitmap::Bitmap;
 use crate::types::{Extension, Object};
 
 /// Option bits. Without `EXACT_SIZE`, as in old dumps, layers are rounded up to a power of two.
-pub const EXACT_SIZE: u32 = 1;
-pub const HASH_64: u32 = 4;
-pub const NON_SCALING: u32 = 8;
+pub(crate) const EXACT_SIZE: u32 = 1;
+pub(crate) const HASH_64: u32 = 4;
+pub(crate) const NON_SCALING: u32 = 8;
 
 const SEED: u64 = 0xc6a4_a793_5bd1_e995;
 
@@ -20,7 +20,7 @@ const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
 
 /// Invariant: a stored filter has at least one layer.
 #[derive(Clone)]
-pub struct Filter {
+pub(crate) struct Filter {
     pub options: u32,
     /// The ratio of a layer's capacity to that of the layer before.
     pub expansion: u32,
@@ -29,14 +29,14 @@ pub struct Filter {
 }
 
 #[derive(Clone)]
-pub struct Layer {
+pub(crate) struct Layer {
     pub shape: Shape,
     pub bitmap: Bitmap,
 }
 
 /// The parameters and the item count of a layer.
 #[derive(Clone, Copy)]
-pub struct Shape {
+pub(crate) struct Shape {
     pub capacity: u64,
     pub error_rate: f64,
     pub bits_per_item: f64,
@@ -49,10 +49,10 @@ pub struct Shape {
 
 /// The two hashes from which all bit positions of an item follow.
 #[derive(Clone, Copy)]
-pub struct ItemHash(u64, u64);
+pub(crate) struct ItemHash(u64, u64);
 
 impl ItemHash {
-    pub fn of(item: &[u8]) -> ItemHash {
+    pub(crate) fn of(item: &[u8]) -> ItemHash {
         let first = murmur64a(item, SEED);
         ItemHash(first, murmur64a(item, first))
     }
@@ -60,45 +60,45 @@ impl ItemHash {
 
 impl Filter {
     /// A filter without layers. `None` for unsupported options.
-    pub fn new(options: u32, expansion: u32) -> Option<Filter> {
+    pub(crate) fn new(options: u32, expansion: u32) -> Option<Filter> {
         let filter = Filter { options, expansion, layers: Vec::new(), bitmaps_memory_bytes: 0 };
         (options & !(EXACT_SIZE | NON_SCALING) == HASH_64).then_some(filter)
     }
 
-    pub fn of(value: &Extension) -> &Filter {
+    pub(crate) fn of(value: &Extension) -> &Filter {
         value.as_object().expect("the type was checked")
     }
 
-    pub fn scales(&self) -> bool {
+    pub(crate) fn scales(&self) -> bool {
         self.options & NON_SCALING == 0
     }
 
-    pub fn last(&self) -> &Layer {
+    pub(crate) fn last(&self) -> &Layer {
         self.layers.last().expect("a filter has a layer")
     }
 
-    pub fn sum(&self, of: fn(&Shape) -> u64) -> u64 {
+    pub(crate) fn sum(&self, of: fn(&Shape) -> u64) -> u64 {
         self.layers.iter().map(|layer| of(&layer.shape)).sum()
     }
 
-    pub fn contains(&self, hash: ItemHash) -> bool {
+    pub(crate) fn contains(&self, hash: ItemHash) -> bool {
         self.layers.iter().rev().any(|layer| layer.unset_bits(hash).next().is_none())
     }
 
     /// The layer to add when the last is full.
-    pub fn next_shape(&self) -> Shape {
+    pub(crate) fn next_shape(&self) -> Shape {
         let Shape { capacity, error_rate, .. } = self.last().shape;
         Shape::new(capacity.saturating_mul(self.expansion.into()), error_rate / 2.0, self.options)
     }
 
-    pub fn accepts(&self, shape: &Shape) -> bool {
+    pub(crate) fn accepts(&self, shape: &Shape) -> bool {
         shape.is_valid()
             && self.layers.len() < BLOOM_LAYERS_MAX
             && self.sum(Shape::bytes) + shape.bytes() <= BLOOM_BYTES_MAX
     }
 
     /// Adds a layer of zeros. `None` if it is invalid or exceeds a limit.
-    pub fn push(&mut self, shape: Shape) -> Option<&mut Layer> {
+    pub(crate) fn push(&mut self, shape: Shape) -> Option<&mut Layer> {
         let bitmap = self.accepts(&shape).then(|| Bitmap::new(shape.bytes() as usize))?;
         self.bitmaps_memory_bytes += bitmap.memory_bytes();
         self.layers.reserve_exact(1);
@@ -107,7 +107,7 @@ impl Filter {
     }
 
     /// Maps an offset in the concatenated bitmaps to a layer's index and the offset in its bitmap.
-    pub fn locate(&self, mut offset: usize) -> Option<(usize, usize)> {
+    pub(crate) fn locate(&self, mut offset: usize) -> Option<(usize, usize)> {
         for (index, layer) in self.layers.iter().enumerate() {
             match offset.checked_sub(layer.bitmap.len()) {
                 Some(rest) => offset = rest,
@@ -120,7 +120,7 @@ impl Filter {
 
 impl Layer {
     /// The bits that adding an item would set.
-    pub fn unset_bits(&self, ItemHash(first, step): ItemHash) -> impl Iterator<Item = u64> {
+    pub(crate) fn unset_bits(&self, ItemHash(first, step): ItemHash) -> impl Iterator<Item = u64> {
         let Shape { hashes, bits, log_bits, .. } = self.shape;
         let modulus = if log_bits == 0 { bits } else { 1 << log_bits };
         let all = (0..hashes).map(move |nth| first.wrapping_add(nth.wrapping_mul(step)) % modulus);
@@ -130,7 +130,7 @@ impl Layer {
 
 impl Shape {
     /// The result may be too large or invalid: see [`Filter::accepts`].
-    pub fn new(mut capacity: u64, error_rate: f64, options: u32) -> Shape {
+    pub(crate) fn new(mut capacity: u64, error_rate: f64, options: u32) -> Shape {
         let bits_per_item = -error_rate.ln() / LN_2_SQUARED;
         let needed = capacity as f64 * bits_per_item;
         let (mut bits, mut log_bits) = ((needed as u64).clamp(1, 1 << 62), 0);
@@ -144,11 +144,11 @@ impl Shape {
         Shape { capacity, error_rate, bits_per_item, hashes, bits, log_bits, items: 0 }
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bits / 8
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.items >= self.capacity
     }
 

@@ -20,13 +20,13 @@ const OBJECT: u64 = 32;
 const ARRAY: u64 = 64;
 const MEMBER: u64 = 128;
 
-pub fn write(value: &Extension, out: &mut ModuleWriter<'_>) {
+pub(super) fn write(value: &Extension, out: &mut ModuleWriter<'_>) {
     let mut text = Vec::new();
     stored::root(value).print(&mut text);
     out.string(&text);
 }
 
-pub fn read(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Extension> {
+pub(super) fn read(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Extension> {
     let packed = match version {
         0 => {
             let mut builder = Builder::default();

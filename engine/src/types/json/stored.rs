@@ -27,21 +27,21 @@ pub fn root(value: &Extension) -> Value<'_> {
     }
 }
 
-pub fn snapshot(value: &Extension) -> Document {
+pub(crate) fn snapshot(value: &Extension) -> Document {
     match value.as_object() {
         Some(Stored::Document(document)) => document.clone(),
         _ => Document::new(root(value)),
     }
 }
 
-pub fn from_document(document: Document) -> Extension {
+pub(crate) fn from_document(document: Document) -> Extension {
     match document.as_packed() {
         Some(bytes) => Extension::packed(&TYPE, &[bytes]),
         None => Extension::object(&TYPE, Stored::Document(document)),
     }
 }
 
-pub fn from_packed(packed: &Packed) -> Extension {
+pub(crate) fn from_packed(packed: &Packed) -> Extension {
     match packed.as_small() {
         Some(bytes) => Extension::packed(&TYPE, &[bytes]),
         None => from_document(packed.to_document()),
@@ -49,7 +49,11 @@ pub fn from_packed(packed: &Packed) -> Extension {
 }
 
 /// Applies edits or a piece of an image, from a disk or a peer.
-pub fn apply(value: &mut Extension, bytes: &[u8], removed: &mut Vec<Extension>) -> Option<()> {
+pub(crate) fn apply(
+    value: &mut Extension,
+    bytes: &[u8],
+    removed: &mut Vec<Extension>,
+) -> Option<()> {
     if !Loader::is_piece(bytes) {
         json::check_edits(bytes).ok()?;
         return apply_checked(value, bytes, removed);
@@ -67,7 +71,7 @@ pub fn apply(value: &mut Extension, bytes: &[u8], removed: &mut Vec<Extension>) 
     Some(())
 }
 
-pub fn apply_checked(
+pub(crate) fn apply_checked(
     value: &mut Extension,
     edits: &[u8],
     removed: &mut Vec<Extension>,
@@ -103,14 +107,14 @@ pub fn apply_checked(
 }
 
 /// Replaces a packed or blank value. Leaves no spare capacity.
-pub fn overwrite(value: &mut Extension, new: &[u8]) {
+pub(crate) fn overwrite(value: &mut Extension, new: &[u8]) {
     match value.as_packed() {
         Some(old) if old.len() == new.len() => value.splice_packed(0..new.len(), &[new]),
         _ => *value = Extension::packed(&TYPE, &[new]),
     }
 }
 
-pub fn image(value: &Extension) -> Edits {
+pub(crate) fn image(value: &Extension) -> Edits {
     if let Some(bytes) = value.as_packed() {
         return Box::new(std::iter::once([json::SET_ROOT, bytes].concat()));
     }

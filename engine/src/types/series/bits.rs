@@ -5,7 +5,7 @@ use crate::table::alloc_size;
 /// Appends the low `width` bits of `value`, at most 120, to `bytes`, which have `len` bits.
 /// The capacity is the allocator's size for the length, so memory can be derived from the length.
 #[inline]
-pub fn put(bytes: &mut Vec<u8>, len: &mut u32, value: u128, width: u32) {
+pub(super) fn put(bytes: &mut Vec<u8>, len: &mut u32, value: u128, width: u32) {
     let offset = *len % 8;
     let partial = if offset == 0 { 0 } else { bytes.pop().unwrap_or(0) };
     let word = (value & ((1 << width) - 1)) << offset | u128::from(partial);
@@ -20,19 +20,19 @@ pub fn put(bytes: &mut Vec<u8>, len: &mut u32, value: u128, width: u32) {
 }
 
 /// Reads zeros beyond the end, which [`Reader::has_overrun`] then reports.
-pub struct Reader<'a> {
+pub(super) struct Reader<'a> {
     bytes: &'a [u8],
     position: usize,
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(bytes: &'a [u8]) -> Reader<'a> {
+    pub(super) fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, position: 0 }
     }
 
     /// Up to 64 bits.
     #[inline]
-    pub fn take(&mut self, width: u32) -> u64 {
+    pub(super) fn take(&mut self, width: u32) -> u64 {
         let value = self.peek() & ((1u128 << width) - 1) as u64;
         self.position += width as usize;
         value
@@ -40,7 +40,7 @@ impl<'a> Reader<'a> {
 
     /// Visits `count` values of `width` bits each. Four narrow ones share a load.
     #[inline(always)]
-    pub fn take_each(&mut self, mut count: usize, width: u32, mut visit: impl FnMut(u64)) {
+    pub(crate) fn take_each(&mut self, mut count: usize, width: u32, mut visit: impl FnMut(u64)) {
         while width <= 14
             && count >= 4
             && let Some(bytes) = self.bytes.get(self.position / 8..).and_then(<[u8]>::first_chunk)
@@ -58,7 +58,7 @@ impl<'a> Reader<'a> {
 
     /// Takes `N` values, a multiple of four. `None` if they are wide, or near the end.
     #[inline(always)]
-    pub fn take_narrow<const N: usize>(&mut self, width: u32) -> Option<[u16; N]> {
+    pub(crate) fn take_narrow<const N: usize>(&mut self, width: u32) -> Option<[u16; N]> {
         let (width, mut values) = (Some(width as usize).filter(|it| *it <= 14)?, [0; N]);
         let bytes = self.bytes.get(self.position / 8..)?.get(..2 * N + 8)?;
         let (pair, singles) = ((1 << (2 * width)) - 1, ((1 << width) - 1) * (1 << 32 | 1));
@@ -75,13 +75,13 @@ impl<'a> Reader<'a> {
 
     /// Counts ones, up to a zero or to `max` of them.
     #[inline]
-    pub fn ones(&mut self, max: u32) -> u32 {
+    pub(super) fn ones(&mut self, max: u32) -> u32 {
         let count = self.peek().trailing_ones().min(max);
         self.position += (count + 1).min(max) as usize;
         count
     }
 
-    pub fn has_overrun(&self) -> bool {
+    pub(super) fn has_overrun(&self) -> bool {
         self.position > 8 * self.bytes.len()
     }
 

@@ -17,22 +17,22 @@ const HEADER_BYTES: usize = 3;
 const ARC_BYTES: usize = 16;
 
 /// The work of decoding or rewriting a chunk, in elements of a collection.
-pub const CHUNK_ELEMENTS: usize = 100;
+pub(crate) const CHUNK_ELEMENTS: usize = 100;
 
 /// A size class of the allocator, of which a chunk's overhead is under 5 %. Larger chunks would
 /// save little, and more samples would be decoded at the edges of buckets.
 const ALLOCATION_BYTES: usize = if cfg!(test) { 128 } else { 2560 };
-pub const BODY_BYTES_MAX: usize = ALLOCATION_BYTES - ARC_BYTES - HEADER_BYTES;
+pub(crate) const BODY_BYTES_MAX: usize = ALLOCATION_BYTES - ARC_BYTES - HEADER_BYTES;
 /// New chunks have at most so many samples, since a late sample rewrites its whole chunk.
-pub const SEALED_LEN_MAX: usize = 1024;
+pub(crate) const SEALED_LEN_MAX: usize = 1024;
 /// Gorilla needs at least two bits for a sample.
-pub const LEN_MAX: usize = 4 * BODY_BYTES_MAX;
+pub(crate) const LEN_MAX: usize = 4 * BODY_BYTES_MAX;
 
 /// With fewer samples in a bucket, summaries by bucket save little.
 const BUCKET_LEN_MIN: u32 = if cfg!(test) { 2 } else { 32 };
 
 #[derive(Clone)]
-pub struct Chunk {
+pub(crate) struct Chunk {
     pub bytes: Arc<[u8]>,
     pub first_time: i64,
     pub last_time: i64,
@@ -45,7 +45,7 @@ pub struct Chunk {
 
 impl Chunk {
     /// `samples` is not empty. `gorilla` has the same samples; without it they are not compressed.
-    pub fn new(samples: &[Sample], gorilla: Option<&Encoder>) -> Chunk {
+    pub(crate) fn new(samples: &[Sample], gorilla: Option<&Encoder>) -> Chunk {
         let decimal = gorilla.and_then(|_| decimal::encode(samples));
         let (encoding, body) = match (gorilla, &decimal) {
             (Some(gorilla), Some(body)) if body.len() < gorilla.bytes.len() => (DECIMAL, body),
@@ -56,22 +56,22 @@ impl Chunk {
         Chunk::summarize(&bytes, samples)
     }
 
-    pub fn parse(bytes: &[u8]) -> Option<Chunk> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Chunk> {
         let mut samples = Vec::new();
         decode(bytes, &mut samples)?;
         (!samples.is_empty() && is_ascending(&samples)).then(|| Chunk::summarize(bytes, &samples))
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len as usize
     }
 
-    pub fn decode(&self, out: &mut Vec<Sample>) {
+    pub(crate) fn decode(&self, out: &mut Vec<Sample>) {
         decode(&self.bytes, out).expect("a chunk was checked when it was made");
     }
 
     /// Enough for the aggregations that do not need samples. `None` if the sum has overflowed.
-    pub fn summary(&self) -> Option<Stats> {
+    pub(crate) fn summary(&self) -> Option<Stats> {
         let at = |time| Sample { time, value: f64::NAN };
         self.sum.is_finite().then(|| Stats {
             count: (self.len - self.nan_count).into(),
@@ -85,7 +85,7 @@ impl Chunk {
     }
 
     /// As [`Chunk::summary`] for each bucket, in ascending order. `None` unless that is cheap.
-    pub fn summaries(&self, buckets: Buckets, needs_extremes: bool) -> Option<Vec<Stats>> {
+    pub(crate) fn summaries(&self, buckets: Buckets, needs_extremes: bool) -> Option<Vec<Stats>> {
         // The position of each block depends on the previous one, so its cache misses would add up.
         prefetch_slice(&self.bytes);
         // Integers have at most 50 bits, so only the long chunks of earlier releases can overflow.
@@ -99,7 +99,7 @@ impl Chunk {
         })?
     }
 
-    pub fn may_have_value_in(&self, (min, max): (f64, f64)) -> bool {
+    pub(crate) fn may_have_value_in(&self, (min, max): (f64, f64)) -> bool {
         self.nan_count < self.len && self.min <= max && self.max >= min
     }
 

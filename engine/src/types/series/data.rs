@@ -18,9 +18,9 @@ use crate::value::stream::Element;
 use crate::value::stream::sorted::Sorted;
 
 /// Every change of a series' settings logs its labels and rules, and an undo log copies them.
-pub const LABEL_BYTES_MAX: usize = 64 << 10;
-pub const RULES_MAX: usize = 128;
-pub const RULE_KEY_BYTES_MAX: usize = 4096;
+pub(crate) const LABEL_BYTES_MAX: usize = 64 << 10;
+pub(crate) const RULES_MAX: usize = 128;
+pub(crate) const RULE_KEY_BYTES_MAX: usize = 4096;
 
 const NO_SAMPLE: Sample = Sample { time: -1, value: 0.0 };
 
@@ -35,7 +35,7 @@ pub struct Series {
 }
 
 #[derive(Clone, Copy)]
-pub struct Options {
+pub(crate) struct Options {
     /// 0 keeps all samples.
     pub retention_ms: i64,
     /// Only reported, and used for dumps.
@@ -46,7 +46,7 @@ pub struct Options {
 
 /// What a sample does to an earlier one of the same time. The numbers are those of Redis's dumps.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Policy {
+pub(crate) enum Policy {
     Block = 1,
     Last,
     First,
@@ -56,7 +56,7 @@ pub enum Policy {
 }
 
 #[derive(Clone, Default)]
-pub struct Details {
+pub(crate) struct Details {
     /// The differences of time and value up to which a sample is ignored.
     pub ignored: (i64, f64),
     /// Names and values in turn, each after its length.
@@ -86,7 +86,7 @@ impl Default for Options {
 }
 
 impl Policy {
-    pub const ALL: [(&str, Policy); 6] = [
+    pub(crate) const ALL: [(&str, Policy); 6] = [
         ("block", Policy::Block),
         ("last", Policy::Last),
         ("first", Policy::First),
@@ -95,22 +95,22 @@ impl Policy {
         ("sum", Policy::Sum),
     ];
 
-    pub fn by_number(number: u64) -> Option<Policy> {
+    pub(crate) fn by_number(number: u64) -> Option<Policy> {
         Policy::ALL.iter().map(|it| it.1).find(|it| *it as u64 == number)
     }
 }
 
-pub fn labels_in(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
+pub(crate) fn labels_in(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
     std::iter::from_fn(move || Some((Element::take(&mut bytes)?, Element::take(&mut bytes)?)))
 }
 
 impl Details {
     /// The keys at the other ends of rules.
-    pub fn linked_keys(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn linked_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.source.as_deref().into_iter().chain(self.rules.iter().map(|rule| &*rule.destination))
     }
 
-    pub fn is_within_limits(&self) -> bool {
+    pub(crate) fn is_within_limits(&self) -> bool {
         self.labels.len() <= LABEL_BYTES_MAX
             && self.rules.len() <= RULES_MAX
             && self.linked_keys().all(|key| key.len() <= RULE_KEY_BYTES_MAX)
@@ -128,12 +128,12 @@ impl Series {
     }
 
     #[inline]
-    pub fn in_value(value: ValueRef<'_>) -> Option<&Series> {
+    pub(crate) fn in_value(value: ValueRef<'_>) -> Option<&Series> {
         if let ValueRef::Extension(value) = value { value.as_object() } else { None }
     }
 
     /// Whether commands can reach the series without naming its key.
-    pub fn has_labels_or_rules(&self) -> bool {
+    pub(crate) fn has_labels_or_rules(&self) -> bool {
         !self.details().labels.is_empty() || self.details().linked_keys().next().is_some()
     }
 

@@ -13,7 +13,7 @@ const WIDTH_BITS: u32 = 7;
 struct Writer(Vec<u8>, u32);
 
 /// `None` if more than a quarter of the values have no short decimal form.
-pub fn encode(samples: &[Sample]) -> Option<Vec<u8>> {
+pub(super) fn encode(samples: &[Sample]) -> Option<Vec<u8>> {
     let (mut digits, mut misses_left) = (0, samples.len() / 4);
     for sample in samples {
         match (digits..SCALES.len()).find(|digits| scaled(sample.value, *digits).is_some()) {
@@ -42,7 +42,7 @@ pub fn encode(samples: &[Sample]) -> Option<Vec<u8>> {
 }
 
 /// Appends `count` samples, at least one, whose order is not checked.
-pub fn decode(bytes: &[u8], count: usize, out: &mut Vec<Sample>) -> Option<()> {
+pub(super) fn decode(bytes: &[u8], count: usize, out: &mut Vec<Sample>) -> Option<()> {
     let (reader, start) = (&mut Reader::new(bytes), out.len());
     let scale = *SCALES.get(number(reader)? as usize)?;
     out.resize(start + count, Sample::default());
@@ -59,7 +59,7 @@ pub fn decode(bytes: &[u8], count: usize, out: &mut Vec<Sample>) -> Option<()> {
 /// The summaries of a valid chunk's parts in each bucket, from its integers. That is faster than
 /// decoding it. `None` if it has exceptions. `only_sums` is faster still: it leaves the extremes
 /// wrong, and requires that no sum can overflow.
-pub fn summarize(
+pub(super) fn summarize(
     bytes: &[u8],
     count: usize,
     buckets: Buckets,

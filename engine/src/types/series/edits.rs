@@ -10,15 +10,15 @@ use crate::types::{Edits, Extension};
 use crate::value::stream::Element;
 
 const CONFIGURE: u8 = 1;
-pub const PUT: u8 = 2;
-pub const DELETE: u8 = 3;
+pub(crate) const PUT: u8 = 2;
+pub(crate) const DELETE: u8 = 3;
 const TAIL: u8 = 4;
 const CHUNK: u8 = 5;
-pub const MERGE: u8 = 6;
+pub(crate) const MERGE: u8 = 6;
 const EXPIRE: u8 = 7;
 
 /// The cluster version from which all nodes can apply `MERGE` and `EXPIRE`.
-pub const MERGE_VERSION: u16 = 10;
+pub(crate) const MERGE_VERSION: u16 = 10;
 
 /// The states of a rule. The last has the sums of differences in fields that a variance ignores,
 /// and earlier releases take it for `OMITS_LAST`.
@@ -65,23 +65,23 @@ pub fn describe(mut edit: &[u8]) -> Option<Change> {
 }
 
 /// The least cluster version whose nodes can all apply an edit.
-pub fn required_version(edit: &[u8]) -> u16 {
+pub(crate) fn required_version(edit: &[u8]) -> u16 {
     if matches!(edit, [MERGE | EXPIRE, ..]) { MERGE_VERSION } else { TYPE.cluster_version }
 }
 
 /// The edits of an image, after the type's id.
-pub fn edits_in(mut image: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn edits_in(mut image: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || <&[u8]>::take(&mut image))
 }
 
 /// As [`required_version`] for all of those.
-pub fn image_version(image: &[u8]) -> u16 {
+pub(crate) fn image_version(image: &[u8]) -> u16 {
     edits_in(image).map(required_version).fold(TYPE.cluster_version, u16::max)
 }
 
 /// At most so many chunks are decoded or rewritten by an edit of a series with `chunk_count` sealed
 /// ones. Advances `last_time`, the time of its last sample.
-pub fn rewritten_chunks(edit: &[u8], chunk_count: usize, last_time: &mut i64) -> usize {
+pub(crate) fn rewritten_chunks(edit: &[u8], chunk_count: usize, last_time: &mut i64) -> usize {
     match edit {
         [PUT | MERGE, samples @ ..] => {
             let is_late = |sample: &Sample| {
@@ -96,21 +96,21 @@ pub fn rewritten_chunks(edit: &[u8], chunk_count: usize, last_time: &mut i64) ->
     }
 }
 
-pub fn has_known_kind(edit: &[u8]) -> bool {
+pub(crate) fn has_known_kind(edit: &[u8]) -> bool {
     matches!(edit, [CONFIGURE..=EXPIRE, ..])
 }
 
-pub fn changes_labels_or_rules(edit: &[u8]) -> bool {
+pub(crate) fn changes_labels_or_rules(edit: &[u8]) -> bool {
     edit.first() == Some(&CONFIGURE)
 }
 
-pub fn expiry(before: i64) -> Vec<u8> {
+pub(crate) fn expiry(before: i64) -> Vec<u8> {
     let mut edit = vec![EXPIRE];
     (before as u64).put(&mut edit);
     edit
 }
 
-pub fn configuration(options: Options, details: &Details) -> Vec<u8> {
+pub(crate) fn configuration(options: Options, details: &Details) -> Vec<u8> {
     let mut edit = vec![CONFIGURE];
     let numbers = |out: &mut Vec<u8>, all: &[u64]| all.iter().for_each(|it| it.put(out));
     let Options { retention_ms, chunk_bytes, duplicates, is_compressed } = options;
@@ -145,7 +145,7 @@ pub fn configuration(options: Options, details: &Details) -> Vec<u8> {
     edit
 }
 
-pub fn image(value: &Extension) -> Edits {
+pub(crate) fn image(value: &Extension) -> Edits {
     let (series, mut next_time) = (Series::of(value).clone(), 0);
     let head = configuration(series.options, series.details());
     let tail = series.last().map(|last| {
@@ -160,7 +160,7 @@ pub fn image(value: &Extension) -> Edits {
     })))
 }
 
-pub fn apply(value: &mut Extension, edit: &[u8], _: &mut Vec<Extension>) -> Option<()> {
+pub(crate) fn apply(value: &mut Extension, edit: &[u8], _: &mut Vec<Extension>) -> Option<()> {
     let (&kind, mut bytes) = edit.split_first()?;
     if kind != CONFIGURE {
         return value.with_object(|series| change_samples(series, kind, bytes))?;

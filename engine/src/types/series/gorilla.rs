@@ -4,15 +4,15 @@ use super::bits::{self, Reader};
 use super::stats::Sample;
 
 /// The first sample is stored whole.
-pub const HEADER_BYTES: usize = 16;
+pub(super) const HEADER_BYTES: usize = 16;
 /// A sample takes at most 70 bits for its time and 77 for its value.
-pub const SAMPLE_BYTES_MAX: usize = 19;
+pub(crate) const SAMPLE_BYTES_MAX: usize = 19;
 
 /// The widths of a change of the interval, by the number of ones before it.
 const WIDTHS: [u32; 7] = [0, 5, 8, 11, 15, 32, 64];
 
 #[derive(Clone, Default)]
-pub struct Encoder {
+pub(crate) struct Encoder {
     pub bytes: Vec<u8>,
     pub bit_count: u32,
     pub count: u16,
@@ -24,13 +24,13 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    pub fn of(samples: &[Sample]) -> Encoder {
+    pub(crate) fn of(samples: &[Sample]) -> Encoder {
         let mut encoder = Encoder::default();
         samples.iter().for_each(|sample| encoder.push(*sample));
         encoder
     }
 
-    pub fn push(&mut self, sample: Sample) {
+    pub(crate) fn push(&mut self, sample: Sample) {
         if self.count == 0 {
             self.put(sample.time as u128, 64);
             self.put(sample.value.to_bits().into(), 64);
@@ -44,11 +44,11 @@ impl Encoder {
         self.count = self.count + 1;
     }
 
-    pub fn first_time(&self) -> Option<i64> {
+    pub(crate) fn first_time(&self) -> Option<i64> {
         self.bytes.first_chunk().copied().map(i64::from_le_bytes)
     }
 
-    pub fn decode(&self, out: &mut Vec<Sample>) {
+    pub(crate) fn decode(&self, out: &mut Vec<Sample>) {
         decode(&self.bytes, self.count.into(), out).expect("an encoder's bits are valid");
     }
 
@@ -85,7 +85,7 @@ impl Encoder {
 }
 
 /// Appends `count` samples, whose order is not checked. `None` if the bits are invalid.
-pub fn decode(bytes: &[u8], count: usize, out: &mut Vec<Sample>) -> Option<()> {
+pub(super) fn decode(bytes: &[u8], count: usize, out: &mut Vec<Sample>) -> Option<()> {
     if count == 0 || count > 4 * bytes.len() {
         return (count == 0).then_some(());
     }

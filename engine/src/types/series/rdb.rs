@@ -21,7 +21,7 @@ const CHUNK_LEN_MAX: usize = 8 << 20;
 
 const MALFORMED: RdbError = RdbError::Malformed("a time series");
 
-pub fn write(value: &Extension, out: &mut ModuleWriter<'_>) {
+pub(super) fn write(value: &Extension, out: &mut ModuleWriter<'_>) {
     let series = Series::of(value);
     let (options, details) = (series.options, series.details());
     let (chunks, last) = (chunks_of(series), series.last().unwrap_or_default());
@@ -47,7 +47,7 @@ pub fn write(value: &Extension, out: &mut ModuleWriter<'_>) {
     }
 }
 
-pub fn read(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Extension> {
+pub(super) fn read(input: &mut ModuleReader<'_, '_>, version: u16) -> Result<Extension> {
     input.string()?;
     let (retention_ms, mut details) = (time(input)?, Details::default());
     let chunk_bytes = input.unsigned()?.saturating_mul(if version < 2 { 16 } else { 1 });

@@ -14,7 +14,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    pub fn open_stats(&self, last: Sample) -> Option<Stats> {
+    pub(crate) fn open_stats(&self, last: Sample) -> Option<Stats> {
         let mut stats = self.open?;
         if !self.includes_last {
             stats.add(last);
@@ -28,7 +28,7 @@ impl Rule {
     }
 
     /// The result of the bucket around `time`, unless it is empty.
-    pub fn result_of(
+    pub(crate) fn result_of(
         &self,
         mut stats: Stats,
         time: i64,
@@ -43,7 +43,7 @@ impl Rule {
         Some(Sample { time: start, value: self.aggregation.value(&stats) })
     }
 
-    pub fn on_append(&mut self, last: Option<Sample>, next: Sample) {
+    pub(crate) fn on_append(&mut self, last: Option<Sample>, next: Sample) {
         let (start, _) = self.buckets.around(next.time);
         self.open = Some(match last.and_then(|last| Some((last, self.open_stats(last)?))) {
             Some((last, stats)) if last.time >= start => stats,

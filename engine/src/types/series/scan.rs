@@ -8,8 +8,8 @@ use super::data::Series;
 use super::stats::{Aggregation, Buckets, Sample, Stats};
 
 /// Estimated times, for the budget.
-pub const SAMPLE_NS: usize = 10;
-pub const ROW_NS: usize = 100;
+pub(crate) const SAMPLE_NS: usize = 10;
+pub(crate) const ROW_NS: usize = 100;
 
 /// The work that an estimate of a reply's size may take.
 const ESTIMATE_NS: usize = 50_000;
@@ -17,7 +17,7 @@ const ESTIMATE_NS: usize = 50_000;
 const ANY_NUMBER: (f64, f64) = (f64::NEG_INFINITY, f64::INFINITY);
 
 #[derive(Clone)]
-pub struct Range {
+pub(crate) struct Range {
     /// Both inclusive.
     pub from: i64,
     pub to: i64,
@@ -37,7 +37,7 @@ pub struct Range {
 }
 
 #[derive(Clone)]
-pub struct Scan {
+pub(crate) struct Scan {
     cursor: Cursor,
     rows_left: usize,
     /// The bucket being collected, and the next part of one, each with its first and last time.
@@ -74,7 +74,7 @@ struct Cursor {
 }
 
 impl Range {
-    pub fn new(from: i64, to: i64) -> Range {
+    pub(crate) fn new(from: i64, to: i64) -> Range {
         Range {
             from,
             to,
@@ -91,12 +91,12 @@ impl Range {
     }
 
     /// The number of values in a row.
-    pub fn width(&self) -> usize {
+    pub(crate) fn width(&self) -> usize {
         self.aggregations.len().max(1)
     }
 
     /// A lower bound on the values that EMPTY produces, so that a huge reply is refused at once.
-    pub fn values_min(&self, series: &Series) -> usize {
+    pub(crate) fn values_min(&self, series: &Series) -> usize {
         let nearest = |time, is_before| {
             let budget = &mut Budget(ESTIMATE_NS);
             Search::new(series, time, is_before).run(series, self, budget).flatten()
@@ -236,7 +236,7 @@ impl Series {
 }
 
 impl Scan {
-    pub fn new(series: &Series, range: &Range) -> Scan {
+    pub(crate) fn new(series: &Series, range: &Range) -> Scan {
         let start = if range.is_reversed { range.to } else { range.from };
         Scan {
             cursor: Cursor::new((range.from.max(series.horizon()), range.to), range.is_reversed),
@@ -256,7 +256,7 @@ impl Scan {
     }
 
     /// Passes each row's time and values to `emit`. Returns false if the budget ends first.
-    pub fn run(
+    pub(crate) fn run(
         &mut self,
         series: &Series,
         range: &Range,

@@ -64,13 +64,13 @@ impl Sample {
         (u128::from(self.value.to_bits()) << 64 | u128::from(self.time as u64)).to_le_bytes()
     }
 
-    pub fn all_in(bytes: &[u8]) -> impl Iterator<Item = Sample> {
+    pub(crate) fn all_in(bytes: &[u8]) -> impl Iterator<Item = Sample> {
         let words = bytes.as_chunks().0.iter().copied().map(u128::from_le_bytes);
         words.map(|word| Sample { time: word as i64, value: f64::from_bits((word >> 64) as u64) })
     }
 
     /// The point at `time` on the line to a later sample.
-    pub fn interpolate(self, later: Sample, time: i64) -> Sample {
+    pub(crate) fn interpolate(self, later: Sample, time: i64) -> Sample {
         let rise = time.wrapping_sub(self.time) as f64 * (later.value - self.value);
         Sample { time, value: self.value + rise / later.time.wrapping_sub(self.time) as f64 }
     }
@@ -80,14 +80,14 @@ impl Sample {
     }
 }
 
-pub fn is_ascending(samples: &[Sample]) -> bool {
+pub(crate) fn is_ascending(samples: &[Sample]) -> bool {
     samples.is_sorted_by(|a, b| a.time < b.time) && samples.first().is_none_or(|it| it.time >= 0)
 }
 
 impl Stats {
-    pub const EMPTY: Stats = Stats::with_sum(0.0);
+    pub(crate) const EMPTY: Stats = Stats::with_sum(0.0);
 
-    pub const fn with_sum(sum: f64) -> Stats {
+    pub(crate) const fn with_sum(sum: f64) -> Stats {
         Stats {
             count: 0,
             nan_count: 0,
@@ -130,7 +130,7 @@ impl Stats {
 
     /// A `sign` of -1 takes the value out again.
     #[inline(always)]
-    pub fn add_to_sums(&mut self, value: f64, sign: f64) {
+    pub(crate) fn add_to_sums(&mut self, value: f64, sign: f64) {
         let offset = value - self.first.value;
         self.sum += sign * value;
         self.scaled_sum += sign * value * SUM_SCALE;
@@ -140,20 +140,20 @@ impl Stats {
     }
 
     /// Whether a dump could not tell the variances of the two apart.
-    pub fn has_sums_of(&self, other: &Stats) -> bool {
+    pub(crate) fn has_sums_of(&self, other: &Stats) -> bool {
         (self.count, self.sum, self.sum_of_squares)
             == (other.count, other.sum, other.sum_of_squares)
     }
 
     /// Derives the sums of differences from those that dumps have, with their loss of precision.
-    pub fn with_offsets_from_sums(self) -> Stats {
+    pub(crate) fn with_offsets_from_sums(self) -> Stats {
         let (count, first) = (self.count as f64, self.first.value);
         let offset_sum = self.sum - count * first;
         let offset_squares = self.sum_of_squares - first * (self.sum + offset_sum);
         Stats { offset_sum, offset_squares, ..self }
     }
 
-    pub fn followed_by(self, later: Stats) -> Stats {
+    pub(crate) fn followed_by(self, later: Stats) -> Stats {
         let nan_count = self.nan_count + later.nan_count;
         if self.count == 0 || later.count == 0 {
             return Stats { nan_count, ..if self.count == 0 { later } else { self } };
@@ -228,7 +228,7 @@ impl Aggregation {
         Aggregation::ALL.iter().find(|it| word.eq_ignore_ascii_case(it.0.as_bytes())).map(|it| it.1)
     }
 
-    pub fn by_number(number: u64) -> Option<Aggregation> {
+    pub(crate) fn by_number(number: u64) -> Option<Aggregation> {
         Aggregation::ALL.iter().map(|it| it.1).find(|it| *it as u64 == number)
     }
 
@@ -237,18 +237,18 @@ impl Aggregation {
     }
 
     /// Whether the summary of a chunk is not enough.
-    pub fn needs_samples(self) -> bool {
+    pub(crate) fn needs_samples(self) -> bool {
         use Aggregation::*;
         matches!(self, First | Last | StdP | StdS | VarP | VarS | Twa)
     }
 
-    pub fn is_variance(self) -> bool {
+    pub(crate) fn is_variance(self) -> bool {
         use Aggregation::*;
         matches!(self, StdP | StdS | VarP | VarS)
     }
 
     /// The number of samples that the aggregation considers.
-    pub fn input_count(self, stats: &Stats) -> u64 {
+    pub(crate) fn input_count(self, stats: &Stats) -> u64 {
         match self {
             Aggregation::CountNan => stats.nan_count,
             Aggregation::CountAll => stats.count.wrapping_add(stats.nan_count),

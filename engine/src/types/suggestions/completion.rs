@@ -28,7 +28,7 @@ struct Search<'a> {
 }
 
 /// The best `count` suggestions with their scores. `None` if that needs more than `work_max`.
-pub fn complete<'a>(
+pub(crate) fn complete<'a>(
     tree: &'a Tree,
     prefix: &[u8],
     (count, is_fuzzy): (usize, bool),

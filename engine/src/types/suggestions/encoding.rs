@@ -10,9 +10,9 @@ use crate::types::{Edits, Extension, SendCommand};
 
 /// The first byte of an edit.
 const SET: u8 = 1;
-pub const DELETE: u8 = 2;
+pub(crate) const DELETE: u8 = 2;
 
-pub fn apply(value: &mut Extension, edit: &[u8], _: &mut Vec<Extension>) -> Option<()> {
+pub(crate) fn apply(value: &mut Extension, edit: &[u8], _: &mut Vec<Extension>) -> Option<()> {
     let (text, new) = match edit {
         [SET, a, b, c, d, rest @ ..] => {
             let mut reader = Reader::new(rest);
@@ -32,7 +32,7 @@ pub fn apply(value: &mut Extension, edit: &[u8], _: &mut Vec<Extension>) -> Opti
     Some(())
 }
 
-pub fn set_edit(suggestion: Suggestion) -> Vec<u8> {
+pub(crate) fn set_edit(suggestion: Suggestion) -> Vec<u8> {
     let mut edit = vec![SET];
     edit.extend(suggestion.score().to_le_bytes());
     put_bytes(&mut edit, suggestion.text());
@@ -40,18 +40,18 @@ pub fn set_edit(suggestion: Suggestion) -> Vec<u8> {
     edit
 }
 
-pub fn edits(value: &Extension) -> Edits {
+pub(crate) fn edits(value: &Extension) -> Edits {
     Box::new(Tree::of(value).iter().map(set_edit))
 }
 
-pub fn load_commands(value: &Extension, key: &[u8], send: SendCommand<'_>) {
+pub(crate) fn load_commands(value: &Extension, key: &[u8], send: SendCommand<'_>) {
     for it in Tree::of(value).iter() {
         let score = format!("{:e}", f64::from(it.score()));
         send(&[b"FT.SUGADD", key, it.text(), score.as_bytes(), b"PAYLOAD", it.payload()]);
     }
 }
 
-pub fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
+pub(crate) fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
     out.unsigned(Tree::of(value).len() as u64);
     for suggestion in Tree::of(value).iter() {
         out.string(&[suggestion.text(), b"\0"].concat());
@@ -60,7 +60,7 @@ pub fn write_rdb(value: &Extension, out: &mut ModuleWriter<'_>) {
     }
 }
 
-pub fn read_rdb(input: &mut ModuleReader<'_, '_>, version: u16) -> rdb::Result<Extension> {
+pub(crate) fn read_rdb(input: &mut ModuleReader<'_, '_>, version: u16) -> rdb::Result<Extension> {
     const INVALID: RdbError = RdbError::Malformed("suggestions");
     let mut tree = Tree::default();
     for _ in 0..input.unsigned()? {

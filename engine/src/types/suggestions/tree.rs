@@ -23,10 +23,10 @@ const TEXT_CHARACTERS_MAX: usize = 255;
 
 /// The header, the folded text, the text and the payload.
 #[derive(Clone)]
-pub struct Suggestion(Arc<[u8]>);
+pub(crate) struct Suggestion(Arc<[u8]>);
 
 #[derive(Clone, Default)]
-pub struct Tree {
+pub(crate) struct Tree {
     roots: Arc<[Node]>,
     len: usize,
     /// The memory of all but `roots`.
@@ -34,7 +34,7 @@ pub struct Tree {
 }
 
 #[derive(Clone)]
-pub enum Node {
+pub(crate) enum Node {
     Leaf(Suggestion),
     /// Invariant: it has children, unless the tree is being freed.
     Branch {
@@ -45,13 +45,13 @@ pub enum Node {
 }
 
 /// Iterates over a snapshot: the nodes of each level, with the position of the next one.
-pub struct Suggestions(Vec<(Arc<[Node]>, usize)>);
+pub(crate) struct Suggestions(Vec<(Arc<[Node]>, usize)>);
 
-pub type Key<'a> = (&'a [u8], &'a [u8]);
+pub(crate) type Key<'a> = (&'a [u8], &'a [u8]);
 
 impl Suggestion {
     /// `None` for an empty or long text, or a score that is not a number.
-    pub fn new(text: &[u8], score: f32, payload: &[u8]) -> Option<Suggestion> {
+    pub(crate) fn new(text: &[u8], score: f32, payload: &[u8]) -> Option<Suggestion> {
         let is_short =
             text.len() <= 4 * TEXT_CHARACTERS_MAX && character_count(text) <= TEXT_CHARACTERS_MAX;
         let folded =
@@ -61,20 +61,20 @@ impl Suggestion {
         Some(Suggestion(parts.concat().into()))
     }
 
-    pub fn score(&self) -> f32 {
+    pub(crate) fn score(&self) -> f32 {
         f32::from_le_bytes([0, 1, 2, 3].map(|at| self.0[at]))
     }
 
-    pub fn folded(&self) -> &[u8] {
+    pub(crate) fn folded(&self) -> &[u8] {
         &self.0[HEADER_BYTES..][..self.length_at(4)]
     }
 
-    pub fn text(&self) -> &[u8] {
+    pub(crate) fn text(&self) -> &[u8] {
         &self.0[HEADER_BYTES + self.length_at(4)..][..self.length_at(6)]
     }
 
     /// Empty if it has none.
-    pub fn payload(&self) -> &[u8] {
+    pub(crate) fn payload(&self) -> &[u8] {
         &self.0[HEADER_BYTES + self.length_at(4) + self.length_at(6)..]
     }
 
@@ -82,35 +82,35 @@ impl Suggestion {
         u16::from_le_bytes([self.0[at], self.0[at + 1]]).into()
     }
 
-    pub fn key(&self) -> Key<'_> {
+    pub(crate) fn key(&self) -> Key<'_> {
         (self.folded(), self.text())
     }
 }
 
 impl Tree {
-    pub fn of(value: &Extension) -> &Tree {
+    pub(crate) fn of(value: &Extension) -> &Tree {
         value.as_object().expect("the type was checked")
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub fn iter(&self) -> Suggestions {
+    pub(crate) fn iter(&self) -> Suggestions {
         Suggestions(vec![(self.roots.clone(), 0)])
     }
 
-    pub fn get(&self, text: &[u8]) -> Option<&Suggestion> {
+    pub(crate) fn get(&self, text: &[u8]) -> Option<&Suggestion> {
         first_from(&self.roots, (&fold_characters(text), text)).filter(|it| it.text() == text)
     }
 
     /// The first suggestion whose folded text is not less than `folded`.
-    pub fn first_from(&self, folded: &[u8]) -> Option<&Suggestion> {
+    pub(crate) fn first_from(&self, folded: &[u8]) -> Option<&Suggestion> {
         first_from(&self.roots, (folded, b""))
     }
 
     /// Adds, replaces or removes the suggestion with this text.
-    pub fn set(&mut self, text: &[u8], new: Option<Suggestion>) {
+    pub(crate) fn set(&mut self, text: &[u8], new: Option<Suggestion>) {
         let mut roots = self.edited(&self.roots.clone(), (&fold_characters(text), text), new);
         if roots.len() > FANOUT {
             roots = self.branches(&roots);
@@ -118,7 +118,7 @@ impl Tree {
         self.roots = roots.into();
     }
 
-    pub fn roots(&self) -> &[Node] {
+    pub(crate) fn roots(&self) -> &[Node] {
         &self.roots
     }
 
@@ -163,7 +163,7 @@ impl Tree {
 }
 
 impl Node {
-    pub fn first(&self) -> &Suggestion {
+    pub(crate) fn first(&self) -> &Suggestion {
         match self {
             Node::Leaf(suggestion) => suggestion,
             Node::Branch { children, .. } => children[0].first(),
@@ -171,7 +171,7 @@ impl Node {
     }
 
     /// The characters of its shortest and its longest text.
-    pub fn lengths(&self) -> (u8, u8) {
+    pub(crate) fn lengths(&self) -> (u8, u8) {
         const { assert!(TEXT_CHARACTERS_MAX <= u8::MAX as usize) };
         match self {
             Node::Leaf(suggestion) => [character_count(suggestion.text()) as u8; 2].into(),
@@ -179,7 +179,7 @@ impl Node {
         }
     }
 
-    pub fn top_score(&self) -> f32 {
+    pub(crate) fn top_score(&self) -> f32 {
         match self {
             Node::Leaf(suggestion) => suggestion.score(),
             Node::Branch { top_score, .. } => *top_score,
@@ -204,12 +204,12 @@ impl Iterator for Suggestions {
 }
 
 /// Counts the bytes that do not continue a character of UTF-8.
-pub fn character_count(text: &[u8]) -> usize {
+pub(crate) fn character_count(text: &[u8]) -> usize {
     text.iter().filter(|byte| **byte >> 6 != 2).count()
 }
 
 /// The leaves that have a folded prefix, and the branches that may contain such leaves.
-pub fn with_prefix<'a>(nodes: &'a [Node], prefix: &[u8]) -> &'a [Node] {
+pub(crate) fn with_prefix<'a>(nodes: &'a [Node], prefix: &[u8]) -> &'a [Node] {
     let nodes = match &nodes[start_of(nodes, (prefix, b""))..] {
         [Node::Leaf(first), rest @ ..] if first.folded() < prefix => rest,
         all => all,

@@ -18,7 +18,7 @@ const LONG: u8 = 255;
 pub(super) struct Pairs<'a>(pub &'a [u8]);
 
 impl<'a> Pairs<'a> {
-    pub fn len(self) -> usize {
+    pub(super) fn len(self) -> usize {
         match self.0.first_chunk().map_or(0, |count| u16::from_le_bytes(*count)) {
             // The stored count saturates.
             u16::MAX => self.iter().count(),
@@ -26,7 +26,7 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    pub(super) fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let mut at = COUNT_BYTES;
         std::iter::from_fn(move || {
             let field = (at < self.0.len()).then(|| self.data(at))?;
@@ -36,7 +36,7 @@ impl<'a> Pairs<'a> {
         })
     }
 
-    pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
+    pub(super) fn get(self, field: &[u8]) -> Option<&'a [u8]> {
         self.find(field).map(|(_, value_at)| &self.0[self.data(value_at)])
     }
 

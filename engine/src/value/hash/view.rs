@@ -80,7 +80,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Prefetches for looking up these elements.
-    pub fn prefetch_all<'k>(self, members: impl Iterator<Item = &'k [u8]>) {
+    pub(crate) fn prefetch_all<'k>(self, members: impl Iterator<Item = &'k [u8]>) {
         if let Fields::Table(large) = self.fields() {
             large.table.prefetch(members);
         }
@@ -122,7 +122,7 @@ impl<'a> HashRef<'a> {
         if let Fields::Packed(pairs) = self.fields() { Some(pairs.0) } else { None }
     }
 
-    pub fn to_hash(self) -> Hash {
+    pub(crate) fn to_hash(self) -> Hash {
         match self {
             HashRef::Embedded(packed) => Hash::from_packed(packed, packed.len()),
             HashRef::Apart(hash) => hash.clone(),

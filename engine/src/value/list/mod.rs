@@ -229,7 +229,7 @@ impl List {
     }
 
     /// Begins a snapshot iteration. Returns false, and does nothing, for a compact encoding.
-    pub fn begin_walk(&mut self) -> bool {
+    pub(crate) fn begin_walk(&mut self) -> bool {
         if let Form::B(mut nodes) = self.repr.get_mut() {
             nodes.begin_walk();
             return true;
@@ -238,7 +238,7 @@ impl List {
     }
 
     /// The snapshot's next piece, in no particular order.
-    pub fn next_piece(&mut self) -> Option<Piece> {
+    pub(crate) fn next_piece(&mut self) -> Option<Piece> {
         match self.repr.get_mut() {
             Form::B(mut nodes) => nodes.next_piece(),
             _ => None,
@@ -246,7 +246,7 @@ impl List {
     }
 
     /// Ends a walk. A list that has shrunk meanwhile takes its packed form now.
-    pub fn end_walk(&mut self, limits: &EncodingLimits) {
+    pub(crate) fn end_walk(&mut self, limits: &EncodingLimits) {
         if let Form::B(mut nodes) = self.repr.get_mut() {
             nodes.end_walk();
         }

@@ -45,7 +45,7 @@ pub struct Pending {
 }
 
 impl Group {
-    pub fn consumer_count(&self) -> usize {
+    pub(crate) fn consumer_count(&self) -> usize {
         self.consumers.len()
     }
 
@@ -58,7 +58,7 @@ impl Group {
         self.consumers.get(name)
     }
 
-    pub fn pending_count(&self) -> usize {
+    pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
@@ -67,16 +67,16 @@ impl Group {
     }
 
     /// The lowest and the highest pending id.
-    pub fn pending_bounds(&self) -> Option<(Id, Id)> {
+    pub(crate) fn pending_bounds(&self) -> Option<(Id, Id)> {
         Some((self.pending.first()?.delivery.id, self.pending.last()?.delivery.id))
     }
 
-    pub fn pending_from(&self, start: Id) -> impl Iterator<Item = &Pending> {
+    pub(crate) fn pending_from(&self, start: Id) -> impl Iterator<Item = &Pending> {
         self.pending.iter_from(&start)
     }
 
     /// The pending entries of one of its consumers, from an id on.
-    pub fn pending_of<'a>(
+    pub(crate) fn pending_of<'a>(
         &'a self,
         consumer: &'a Consumer,
         start: Id,
@@ -84,17 +84,17 @@ impl Group {
         consumer.pending.iter_from(&start).filter_map(|id| self.pending.get(id))
     }
 
-    pub fn released_count(&self) -> usize {
+    pub(crate) fn released_count(&self) -> usize {
         self.released.len()
     }
 
     /// The pending entries without an owner, from an id on.
-    pub fn released_from(&self, start: Id) -> impl Iterator<Item = Delivery> {
+    pub(crate) fn released_from(&self, start: Id) -> impl Iterator<Item = Delivery> {
         self.released.iter_from(&start).filter_map(|id| Some(self.pending.get(id)?.delivery))
     }
 
     /// Entries delivered by `until_ms`: oldest first if `by_time` exists, otherwise by id.
-    pub fn delivered_until(&self, until_ms: i64) -> impl Iterator<Item = Delivery> {
+    pub(crate) fn delivered_until(&self, until_ms: i64) -> impl Iterator<Item = Delivery> {
         let indexed = self.by_time.iter().flat_map(|index| index.iter());
         let indexed = indexed.take_while(move |(at_ms, _)| *at_ms <= until_ms);
         let scanned = self.pending.iter().take_while(|_| self.by_time.is_none());
@@ -205,7 +205,7 @@ impl Pending {
 }
 
 impl Consumer {
-    pub fn pending_count(&self) -> usize {
+    pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
     }
 }

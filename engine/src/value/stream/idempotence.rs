@@ -11,7 +11,7 @@ use crate::defrag::relocate_fields;
 use crate::table::alloc_size;
 
 #[derive(Clone)]
-pub struct Idempotence {
+pub(crate) struct Idempotence {
     /// A mark's lifetime, from the timestamp in its entry's id.
     pub duration_s: u64,
     /// Maximum marks per producer.
@@ -45,26 +45,26 @@ impl Default for Idempotence {
 }
 
 impl Idempotence {
-    pub fn producer_count(&self) -> usize {
+    pub(crate) fn producer_count(&self) -> usize {
         self.producers.len()
     }
 
-    pub fn mark_count(&self) -> usize {
+    pub(crate) fn mark_count(&self) -> usize {
         self.marks.len()
     }
 
     /// The entry that a producer added under this name, unless the mark has expired.
-    pub fn find(&self, producer: &[u8], name: &[u8], now_ms: i64) -> Option<Id> {
+    pub(crate) fn find(&self, producer: &[u8], name: &[u8], now_ms: i64) -> Option<Id> {
         self.id_of(producer, name).filter(|id| now_ms <= self.expires_at_ms(*id))
     }
 
     /// The times at which the marks expire, ascending.
-    pub fn deadlines_ms(&self) -> impl Iterator<Item = i64> {
+    pub(crate) fn deadlines_ms(&self) -> impl Iterator<Item = i64> {
         self.marks.iter().map(|mark| self.expires_at_ms(mark.id))
     }
 
     /// An edit that only adds `more` to the duplicate count.
-    pub fn with_duplicates(&self, more: u64) -> Edit<'static> {
+    pub(crate) fn with_duplicates(&self, more: u64) -> Edit<'static> {
         let Idempotence { duration_s, len_max, added, .. } = *self;
         let duplicates = self.duplicates.wrapping_add(more);
         Edit::SetIdempotence { duration_s, len_max, added, duplicates }

@@ -41,13 +41,13 @@ impl Stream {
     }
 
     /// How many of the `count` oldest entries precede the first that a group has not consumed.
-    pub fn consumed_of_oldest(&self, count: usize) -> usize {
+    pub(crate) fn consumed_of_oldest(&self, count: usize) -> usize {
         let (read_id, oldest) = (self.read_by_all(), self.entries_from(Id::ZERO).take(count));
         oldest.take_while(|entry| entry.id <= read_id && !self.is_pending(entry.id)).count()
     }
 
     /// A group's `entries_read` once it has moved from `last_id` to the next entry, `id`.
-    pub fn entries_read_at(&self, id: Id, last_id: Id, entries_read: i64) -> i64 {
+    pub(crate) fn entries_read_at(&self, id: Id, last_id: Id, entries_read: i64) -> i64 {
         match self.counts_from(last_id, entries_read) && last_id >= self.first_id() {
             true => entries_read.saturating_add(1),
             false => self.number_of(id).unwrap_or(UNKNOWN),

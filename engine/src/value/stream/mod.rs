@@ -16,11 +16,12 @@ pub(crate) mod sorted;
 mod walk;
 
 pub use edit::Edit;
-pub use group::{Consumer, Group, Pending, UNKNOWN};
+pub(crate) use group::Consumer;
+pub use group::{Group, Pending, UNKNOWN};
 pub use id::Id;
-pub use idempotence::Idempotence;
+pub(crate) use idempotence::Idempotence;
 use node::Node;
-pub use node::StreamEntry;
+pub(crate) use node::StreamEntry;
 pub use sequence::{Delivery, Element, Ids, Sequence, Word, Words, pack};
 use sorted::Sorted;
 use walk::Walk;
@@ -73,7 +74,7 @@ impl Stream {
     }
 
     /// Id of the newest entry; zero without entries.
-    pub fn top_id(&self) -> Id {
+    pub(crate) fn top_id(&self) -> Id {
         self.nodes.last().map_or(Id::ZERO, |node| node.last)
     }
 
@@ -82,18 +83,18 @@ impl Stream {
     }
 
     /// The entries from an id on, ascending.
-    pub fn entries_from(&self, start: Id) -> impl Iterator<Item = StreamEntry<'_>> {
+    pub(crate) fn entries_from(&self, start: Id) -> impl Iterator<Item = StreamEntry<'_>> {
         let entries = self.nodes.iter_from(&start).flat_map(Node::entries);
         entries.skip_while(move |entry| entry.id < start)
     }
 
     /// The entries above an id, ascending.
-    pub fn entries_after(&self, id: Id) -> impl Iterator<Item = StreamEntry<'_>> {
+    pub(crate) fn entries_after(&self, id: Id) -> impl Iterator<Item = StreamEntry<'_>> {
         self.entries_from(id.next().unwrap_or(id)).filter(move |entry| entry.id > id)
     }
 
     /// The entries up to an id, descending.
-    pub fn entries_down_from(&self, end: Id) -> impl Iterator<Item = StreamEntry<'_>> {
+    pub(crate) fn entries_down_from(&self, end: Id) -> impl Iterator<Item = StreamEntry<'_>> {
         let nodes = self.nodes.iter_from(&end).take(1).chain(self.nodes.iter_below(&end));
         nodes.flat_map(move |node| {
             let mut entries = Vec::with_capacity(node.len());
@@ -125,7 +126,7 @@ impl Stream {
     }
 
     /// The pending entries of a group that still exist, and were delivered up to a time.
-    pub fn claimable<'a>(
+    pub(crate) fn claimable<'a>(
         &'a self,
         group: &'a Group,
         until_ms: i64,
@@ -149,12 +150,12 @@ impl Stream {
     }
 
     /// The highest id that all groups have read.
-    pub fn read_by_all(&self) -> Id {
+    pub(crate) fn read_by_all(&self) -> Id {
         self.groups().map(|group| group.last_id).min().unwrap_or(Id::MAX)
     }
 
     /// `None` until idempotent ids are used or configured.
-    pub fn idempotence(&self) -> Option<&Idempotence> {
+    pub(crate) fn idempotence(&self) -> Option<&Idempotence> {
         self.idempotence.as_deref()
     }
 

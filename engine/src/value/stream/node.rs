@@ -62,7 +62,7 @@ impl Item for Node {
 const HEAD_BYTES_MAX: usize = 40;
 
 impl Node {
-    pub fn new(entry: StreamEntry<'_>) -> Node {
+    pub(super) fn new(entry: StreamEntry<'_>) -> Node {
         let len = HEAD_BYTES_MAX + entry.fields.bytes().len() + entry.values.bytes().len();
         let mut bytes = Vec::with_capacity(alloc_size(len));
         entry.fields.put(&mut bytes);
@@ -70,12 +70,12 @@ impl Node {
         Node { base: entry.id, last: entry.id, len: 1, appended: 1, bytes: Arc::new(bytes) }
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len as usize
     }
 
     /// Appends an entry with a higher id than all others; false if the node is full.
-    pub fn push(&mut self, entry: StreamEntry<'_>, limits: &EncodingLimits) -> bool {
+    pub(super) fn push(&mut self, entry: StreamEntry<'_>, limits: &EncodingLimits) -> bool {
         let entry_fields = (entry.fields != self.entries().fields).then_some(entry.fields);
         let fields_bytes = entry_fields.map_or(0, |fields| fields.bytes().len());
         let len = self.bytes.len() + HEAD_BYTES_MAX + fields_bytes + entry.values.bytes().len();
@@ -100,14 +100,14 @@ impl Node {
         true
     }
 
-    pub fn entries(&self) -> Entries<'_> {
+    pub(super) fn entries(&self) -> Entries<'_> {
         let mut rest = &self.bytes[..];
         let fields = Words::new(Element::take(&mut rest).unwrap_or_default());
         Entries { base: self.base, fields, rest }
     }
 
     /// Removes the entries at these indexes. At least one other entry stays.
-    pub fn remove(&mut self, indexes: Range<usize>) {
+    pub(super) fn remove(&mut self, indexes: Range<usize>) {
         assert!(indexes.end <= self.len() && indexes.len() < self.len(), "a node is never empty");
         let mut entries = self.entries();
         let before = entries.by_ref().take(indexes.start).last().map(|entry| entry.id);

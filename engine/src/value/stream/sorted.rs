@@ -60,45 +60,51 @@ impl<T> Default for Sorted<T> {
 type Position = (usize, usize);
 
 impl<T: Item> Sorted<T> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes + alloc_size(self.chunks.capacity() * size_of::<Chunk<T>>())
     }
 
-    pub fn first(&self) -> Option<&T> {
+    pub(crate) fn first(&self) -> Option<&T> {
         self.chunks.front()?.front()
     }
 
-    pub fn last(&self) -> Option<&T> {
+    pub(crate) fn last(&self) -> Option<&T> {
         self.chunks.back()?.back()
     }
 
-    pub fn get(&self, key: &T::Key) -> Option<&T> {
+    pub(crate) fn get(&self, key: &T::Key) -> Option<&T> {
         self.find(key).map(|(chunk, index)| &self.chunks[chunk][index])
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 
     /// The items from a key on, ascending.
-    pub fn iter_from<'a>(&'a self, key: &T::Key) -> impl Iterator<Item = &'a T> + use<'a, T> {
+    pub(crate) fn iter_from<'a>(
+        &'a self,
+        key: &T::Key,
+    ) -> impl Iterator<Item = &'a T> + use<'a, T> {
         let (chunk, mut index) = self.seek(key).unwrap_or((self.chunks.len(), 0));
         self.chunks.range(chunk..).flat_map(move |items| items.range(std::mem::take(&mut index)..))
     }
 
     /// The items below a key, descending.
-    pub fn iter_below<'a>(&'a self, key: &T::Key) -> impl Iterator<Item = &'a T> + use<'a, T> {
+    pub(crate) fn iter_below<'a>(
+        &'a self,
+        key: &T::Key,
+    ) -> impl Iterator<Item = &'a T> + use<'a, T> {
         let (chunk, index) = self.seek(key).unwrap_or((self.chunks.len(), 0));
         let part = self.chunks.get(chunk).into_iter().flat_map(move |items| items.range(..index));
         self.chunks.range(..chunk).flat_map(|items| items.iter()).chain(part).rev()
     }
 
     /// Returns the item that had the same key.
-    pub fn insert(&mut self, item: T) -> Option<T> {
+    pub(crate) fn insert(&mut self, item: T) -> Option<T> {
         let (chunk, index) = match self.seek(item.key()) {
             Some((chunk, index)) if self.chunks[chunk][index].key() == item.key() => {
                 return Some(self.change_at((chunk, index), |old| std::mem::replace(old, item)));
@@ -113,15 +119,19 @@ impl<T: Item> Sorted<T> {
     }
 
     /// Changes an item, which must keep its position in the order.
-    pub fn change<R>(&mut self, key: &T::Key, change: impl FnOnce(&mut T) -> R) -> Option<R> {
+    pub(crate) fn change<R>(
+        &mut self,
+        key: &T::Key,
+        change: impl FnOnce(&mut T) -> R,
+    ) -> Option<R> {
         self.find(key).map(|position| self.change_at(position, change))
     }
 
-    pub fn change_last<R>(&mut self, change: impl FnOnce(&mut T) -> R) -> Option<R> {
+    pub(crate) fn change_last<R>(&mut self, change: impl FnOnce(&mut T) -> R) -> Option<R> {
         self.last_position().map(|position| self.change_at(position, change))
     }
 
-    pub fn change_each(&mut self, mut change: impl FnMut(&mut T)) {
+    pub(crate) fn change_each(&mut self, mut change: impl FnMut(&mut T)) {
         for chunk in 0..self.chunks.len() {
             for index in 0..self.chunks[chunk].len() {
                 self.change_at((chunk, index), &mut change);
@@ -129,13 +139,13 @@ impl<T: Item> Sorted<T> {
         }
     }
 
-    pub fn remove(&mut self, key: &T::Key) -> Option<T> {
+    pub(crate) fn remove(&mut self, key: &T::Key) -> Option<T> {
         self.remove_at(self.find(key)?)
     }
 
     /// One step of lazy freeing. `step` frees part of the last item, or returns false to have it
     /// removed. Returns false when the sequence is empty.
-    pub fn drain_step(&mut self, step: impl FnOnce(&mut T) -> bool) -> bool {
+    pub(crate) fn drain_step(&mut self, step: impl FnOnce(&mut T) -> bool) -> bool {
         let Some(last) = self.last_position() else { return false };
         self.change_at(last, step) || self.remove_at(last).is_some()
     }
@@ -249,7 +259,7 @@ fn remove_and_shrink<T>(items: &mut VecDeque<T>, index: usize) -> Option<T> {
 
 impl<T> Sorted<T> {
     /// Skips chunks that a snapshot shares. `visit` must keep an item's key and size.
-    pub fn relocate_with(
+    pub(crate) fn relocate_with(
         &mut self,
         defrag: &mut Defrag,
         mut visit: impl FnMut(&mut T, &mut Defrag) -> bool,

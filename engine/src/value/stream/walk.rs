@@ -19,7 +19,7 @@ pub(super) struct Walk {
 
 impl Walk {
     /// Estimated memory retained only by the snapshot.
-    pub fn memory_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         self.dropped_bytes.min(self.snapshot.memory_bytes())
     }
 }
@@ -63,14 +63,14 @@ impl Stream {
     }
 
     /// Begins a walk over the stream as it is now. Every stream can be walked.
-    pub fn begin_walk(&mut self) -> bool {
+    pub(crate) fn begin_walk(&mut self) -> bool {
         let (snapshot, cursor) = (self.snapshot(), Some(Cursor::Node(Id::ZERO)));
         self.walk = Some(Box::new(Walk { snapshot, cursor, pieces: 0, dropped_bytes: 0 }));
         true
     }
 
     /// The snapshot's next piece, or `None` at the end.
-    pub fn next_piece(&mut self) -> Option<Piece> {
+    pub(crate) fn next_piece(&mut self) -> Option<Piece> {
         let walk = self.walk.as_mut()?;
         walk.pieces += 1;
         let mut piece = Piece { ordinal: walk.pieces, ..Piece::default() };
@@ -85,7 +85,7 @@ impl Stream {
         (!piece.bytes.is_empty()).then_some(piece)
     }
 
-    pub fn end_walk(&mut self) {
+    pub(crate) fn end_walk(&mut self) {
         self.walk = None;
     }
 

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 /// A bound of ZRANGEBYLEX.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LexBound<'a> {
+pub(crate) enum LexBound<'a> {
     /// `-`: before every member.
     Min,
     /// `+`: after every member.

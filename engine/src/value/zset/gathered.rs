@@ -17,7 +17,7 @@ pub struct Gathered {
 }
 
 impl Gathered {
-    pub fn with_room(len: usize, hasher: &Hasher64) -> Gathered {
+    pub(crate) fn with_room(len: usize, hasher: &Hasher64) -> Gathered {
         let table = Table::with_room(hasher.clone(), len);
         Gathered { table, items: Vec::with_capacity(len), member_bytes: 0 }
     }
@@ -42,7 +42,7 @@ impl Gathered {
     }
 
     /// The sorted set, in the form that the limits ask for.
-    pub fn into_zset(self, limits: &EncodingLimits, hasher: &Hasher64) -> ZSet {
+    pub(crate) fn into_zset(self, limits: &EncodingLimits, hasher: &Hasher64) -> ZSet {
         let fits_packed = self.items.len() <= limits.zset_max_listpack_entries
             && self.items.iter().all(|item| item.bytes().len() <= limits.zset_max_listpack_value);
         if fits_packed {

@@ -21,7 +21,7 @@ mod tree;
 use std::fmt;
 use std::ops::{Bound, Range};
 
-pub use bounds::LexBound;
+pub(crate) use bounds::LexBound;
 pub use gathered::Gathered;
 use large::Large;
 
@@ -49,7 +49,7 @@ pub enum Side {
 
 impl ZSet {
     /// Prefetches for looking up these elements.
-    pub fn prefetch_all<'k>(&self, members: impl Iterator<Item = &'k [u8]>) {
+    pub(crate) fn prefetch_all<'k>(&self, members: impl Iterator<Item = &'k [u8]>) {
         if let Form::B(large) = self.repr.get() {
             large.prefetch_all(members);
         }
@@ -151,7 +151,7 @@ impl ZSet {
     }
 
     /// The ranks of the members whose scores lie between two bounds.
-    pub fn ranks_by_score(&self, min: Bound<f64>, max: Bound<f64>) -> Range<usize> {
+    pub(crate) fn ranks_by_score(&self, min: Bound<f64>, max: Bound<f64>) -> Range<usize> {
         let start = self.count_while(|score| bounds::is_below(score, min));
         let end = self.count_while(|score| !bounds::is_above(score, max));
         start..end.max(start)
@@ -159,7 +159,7 @@ impl ZSet {
 
     /// The ranks between two lexicographic bounds. As in Redis, the result is unspecified unless
     /// all scores are equal.
-    pub fn ranks_by_lex(&self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
+    pub(crate) fn ranks_by_lex(&self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
         let (start, end) = match self.repr.get() {
             Form::A(packed) => {
                 let members = packed.pairs().map(|(member, _)| member);
@@ -193,7 +193,7 @@ impl ZSet {
 
     /// Removes a rank range, clamped to the length, and calls `removed` for each member. Returns
     /// the number removed.
-    pub fn remove_range(
+    pub(crate) fn remove_range(
         &mut self,
         ranks: Range<usize>,
         mut removed: impl FnMut(&[u8], f64),
@@ -272,7 +272,7 @@ impl ZSet {
     }
 
     /// Begins a snapshot iteration. Returns false, and does nothing, for a compact encoding.
-    pub fn begin_walk(&mut self) -> bool {
+    pub(crate) fn begin_walk(&mut self) -> bool {
         if let Form::B(mut large) = self.repr.get_mut() {
             large.begin_walk();
             return true;
@@ -281,14 +281,14 @@ impl ZSet {
     }
 
     /// The snapshot's next piece, in no particular order.
-    pub fn next_piece(&mut self) -> Option<Piece> {
+    pub(crate) fn next_piece(&mut self) -> Option<Piece> {
         match self.repr.get_mut() {
             Form::B(mut large) => large.next_piece(),
             _ => None,
         }
     }
 
-    pub fn end_walk(&mut self) {
+    pub(crate) fn end_walk(&mut self) {
         if let Form::B(mut large) = self.repr.get_mut() {
             large.end_walk();
         }

@@ -10,7 +10,7 @@ const READ_ENTRIES: usize = 7;
 
 /// A node's durable state and pending writes.
 #[derive(Clone, Default)]
-pub struct Disk {
+pub(super) struct Disk {
     pub base: SnapshotMeta,
     pub vote: Vote,
     pub entries: VecDeque<Entry>,
@@ -20,7 +20,7 @@ pub struct Disk {
 }
 
 #[derive(Clone)]
-pub struct Write {
+pub(super) struct Write {
     pub number: u64,
     pub vote: Option<Vote>,
     pub install: Option<SnapshotMeta>,
@@ -29,7 +29,7 @@ pub struct Write {
 
 impl Disk {
     /// Completes the oldest write, and returns its number.
-    pub fn finish(&mut self) -> Option<u64> {
+    pub(super) fn finish(&mut self) -> Option<u64> {
         let Write { number, vote, install, entries } = self.under_way.pop_front()?;
         self.vote = vote.unwrap_or(self.vote);
         if let Some(base) = install {
@@ -47,13 +47,13 @@ impl Disk {
     }
 
     /// Some entries from one on, or none if they are gone.
-    pub fn read(&self, from: Index) -> Vec<Entry> {
+    pub(super) fn read(&self, from: Index) -> Vec<Entry> {
         let there = self.old.iter().chain(&self.entries).skip_while(|entry| entry.index < from);
         let read: Vec<Entry> = there.take(READ_ENTRIES).cloned().collect();
         if read.first().is_some_and(|first| first.index == from) { read } else { Vec::new() }
     }
 
-    pub fn start(&self) -> GroupStart {
+    pub(super) fn start(&self) -> GroupStart {
         let mut terms = TermRuns::default();
         self.old.iter().for_each(|entry| terms.note(entry.index, entry.term));
         GroupStart {

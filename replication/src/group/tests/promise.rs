@@ -5,18 +5,18 @@ use super::super::*;
 use super::world::{CONFIG, TICK_NS};
 use crate::group::lease::LeaseLength;
 
-pub struct Three {
+pub(super) struct Three {
     pub groups: Vec<Group>,
     now_ns: u64,
 }
 
 /// Indexes into `groups`.
-pub const LEADER: usize = 0;
+pub(super) const LEADER: usize = 0;
 const RIVAL: usize = 1;
 const VOTER: usize = 2;
 
 impl Three {
-    pub fn new() -> Three {
+    pub(super) fn new() -> Three {
         let members = Members::of_voters((1..=3).map(NodeId));
         let group = |id: u64| {
             let base = SnapshotMeta { index: 1, term: 1, members: members.clone(), ended: None };
@@ -37,7 +37,7 @@ impl Three {
     }
 
     /// Drains a node's messages, completing its writes at once.
-    pub fn say(&mut self, node: usize) -> Vec<Envelope> {
+    pub(super) fn say(&mut self, node: usize) -> Vec<Envelope> {
         let mut said = Vec::new();
         while let Some(work) = self.groups[node].poll() {
             said.extend(work.messages);
@@ -46,19 +46,19 @@ impl Three {
         said
     }
 
-    pub fn deliver(&mut self, messages: &[Envelope], to: usize) {
+    pub(super) fn deliver(&mut self, messages: &[Envelope], to: usize) {
         for message in messages.iter().filter(|message| message.to.0 == to as u64 + 1) {
             self.groups[to].receive(&message.bytes, |_| true).unwrap();
         }
     }
 
-    pub fn deliver_all(&mut self) -> bool {
+    pub(crate) fn deliver_all(&mut self) -> bool {
         let said: Vec<Envelope> = (0..3).flat_map(|node| self.say(node)).collect();
         (0..3).for_each(|node| self.deliver(&said, node));
         !said.is_empty()
     }
 
-    pub fn tick(&mut self, node: usize) {
+    pub(super) fn tick(&mut self, node: usize) {
         let now_ns = self.now_ns;
         self.groups[node].tick(now_ns);
     }
@@ -81,7 +81,7 @@ fn followers_without_a_link_elect_as_soon_as_the_lease_has_ended() {
 
 /// The followers confirm such a lease, and lose their links with the leader. Returns the ticks
 /// until the first of them leads; `None` if the lease still holds then.
-pub fn lose_links(length: LeaseLength) -> Option<usize> {
+pub(crate) fn lose_links(length: LeaseLength) -> Option<usize> {
     let mut three = Three::new();
     if length == LeaseLength::Full {
         three.now_ns += 100 * TICK_NS;
@@ -110,7 +110,7 @@ pub fn lose_links(length: LeaseLength) -> Option<usize> {
 /// The leader pauses until both followers campaign. The rival reaches the next term. The voter
 /// sends it a pre-vote, and confirms the old leader before the rejection arrives. Returns whether
 /// the rival is elected during the lease.
-pub fn leads_beside_a_lease() -> bool {
+pub(crate) fn leads_beside_a_lease() -> bool {
     let mut three = Three::new();
     three.now_ns += 100 * TICK_NS;
     (0..CONFIG.election_ticks).for_each(|_| three.tick(VOTER));

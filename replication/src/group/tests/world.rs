@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::*;
 use super::disk::{Disk, Write};
 
-pub const TICK_NS: u64 = 10_000_000;
-pub const NODES: u64 = 5;
+pub(super) const TICK_NS: u64 = 10_000_000;
+pub(super) const NODES: u64 = 5;
 /// Checkpointed entries that a log retains.
 const OLD_ENTRIES: usize = 60;
 
-pub const CONFIG: GroupConfig = GroupConfig {
+pub(super) const CONFIG: GroupConfig = GroupConfig {
     tick_ns: TICK_NS,
     heartbeat_ticks: 2,
     election_ticks: 10,
@@ -21,7 +21,7 @@ pub const CONFIG: GroupConfig = GroupConfig {
     uncommitted_bytes_max: 1 << 16,
 };
 
-pub struct Node {
+pub(super) struct Node {
     /// `None` while it is down.
     pub group: Option<Group>,
     pub disk: Disk,
@@ -64,7 +64,7 @@ enum Event {
     Trouble,
 }
 
-pub struct World {
+pub(super) struct World {
     pub chance: SplitMix64,
     pub nodes: BTreeMap<u64, Node>,
     events: BTreeMap<(u64, u64), Event>,
@@ -96,7 +96,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64) -> World {
+    pub(super) fn new(seed: u64) -> World {
         let mut chance = SplitMix64(seed);
         let members = Members::of_voters((1..=3).map(NodeId));
         let nodes = (1..=NODES).map(|id| {
@@ -150,7 +150,7 @@ impl World {
     }
 
     /// A fault-free world that has acknowledged a write.
-    pub fn working(seed: u64) -> Result<World, String> {
+    pub(crate) fn working(seed: u64) -> Result<World, String> {
         let mut world = World::new(seed);
         world.calm = true;
         while world.acknowledged == 0 {
@@ -164,7 +164,7 @@ impl World {
         self.events.insert((self.now_ns + delay_ns, self.last_event), event);
     }
 
-    pub fn start(&mut self, id: u64) {
+    pub(super) fn start(&mut self, id: u64) {
         let seed = self.chance.below(u64::MAX);
         let node = self.nodes.get_mut(&id).unwrap();
         node.starts += 1;
@@ -177,7 +177,7 @@ impl World {
     }
 
     /// Cuts power. A prefix of the writes in flight may survive.
-    pub fn crash(&mut self, id: u64) {
+    pub(super) fn crash(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.group = None;
         let kept = self.chance.below(node.disk.under_way.len() as u64 + 1);
@@ -185,7 +185,7 @@ impl World {
         node.disk.under_way.clear();
     }
 
-    pub fn step(&mut self) -> Result<(), String> {
+    pub(super) fn step(&mut self) -> Result<(), String> {
         let Some(((at_ns, _), event)) = self.events.pop_first() else {
             return Err("nothing happens any more".into());
         };
@@ -278,7 +278,7 @@ impl World {
     }
 
     /// Passes the owed idle ticks to the groups, before any other event.
-    pub fn pass_ticks(&mut self) {
+    pub(crate) fn pass_ticks(&mut self) {
         for node in self.nodes.values_mut() {
             let owed = std::mem::take(&mut node.ticks_owed);
             node.group.iter_mut().for_each(|group| group.pass(owed));
@@ -292,7 +292,7 @@ impl World {
         }
     }
 
-    pub fn carry_out(&mut self, id: u64) -> Result<(), String> {
+    pub(super) fn carry_out(&mut self, id: u64) -> Result<(), String> {
         loop {
             let node = self.nodes.get_mut(&id).unwrap();
             let Some(work) = node.group.as_mut().and_then(Group::poll) else { return Ok(()) };
@@ -457,14 +457,14 @@ impl World {
         }
     }
 
-    pub fn hand_over(&mut self, to: u64) {
+    pub(super) fn hand_over(&mut self, to: u64) {
         self.pass_ticks();
         let groups = self.nodes.values_mut().filter_map(|node| node.group.as_mut());
         groups.for_each(|group| group.hand_over(NodeId(to)));
     }
 
     /// The leader campaigns at once, as after a failed transfer.
-    pub fn take_back(&mut self) {
+    pub(super) fn take_back(&mut self) {
         self.pass_ticks();
         let groups = self.nodes.values_mut().filter_map(|node| node.group.as_mut());
         groups.for_each(Group::take_back);
@@ -540,11 +540,11 @@ impl World {
         });
     }
 
-    pub fn run(&mut self, events: u64) -> Result<(), String> {
+    pub(super) fn run(&mut self, events: u64) -> Result<(), String> {
         (0..events).try_for_each(|_| self.step())
     }
 
-    pub fn run_for(&mut self, ns: u64) -> Result<(), String> {
+    pub(super) fn run_for(&mut self, ns: u64) -> Result<(), String> {
         let until_ns = self.now_ns + ns;
         while self.now_ns < until_ns {
             self.step()?;
@@ -553,7 +553,7 @@ impl World {
     }
 
     /// Ends all faults, and expects a new write to be acknowledged soon.
-    pub fn heal(&mut self) -> Result<(), String> {
+    pub(super) fn heal(&mut self) -> Result<(), String> {
         self.calm = true;
         self.cut.clear();
         let down: Vec<u64> =

@@ -13,7 +13,7 @@ use crate::store::ObjectStore;
 use crate::tail::Tail;
 
 #[derive(Default)]
-pub struct Donor {
+pub(crate) struct Donor {
     /// The store is to be checked for requests.
     pub is_due: bool,
     scan: Option<Scan>,
@@ -35,7 +35,7 @@ struct Scan {
 
 impl Donor {
     /// Uploads about one object's worth of entries. Returns whether more work is ready.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
@@ -72,7 +72,7 @@ impl Donor {
 
     /// A node that joined after a split has no entries of the old shards. While the archive still
     /// has those shards, this tells the leaders not to wait for it.
-    pub fn decline_before_split(
+    pub(crate) fn decline_before_split(
         store: &dyn ObjectStore,
         input: &StepInput,
         node: u64,

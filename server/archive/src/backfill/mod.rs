@@ -77,7 +77,7 @@ impl Peers {
 
 impl Backfill {
     /// Asks for the entries after the positions of `next`.
-    pub fn request(
+    pub(crate) fn request(
         store: &dyn ObjectStore,
         next: &Catalogue,
         shard: u16,
@@ -96,7 +96,7 @@ impl Backfill {
     }
 
     /// Looks for a part with this entry.
-    pub fn poll(
+    pub(crate) fn poll(
         &mut self,
         store: &dyn ObjectStore,
         (shard, index): (u16, u64),

@@ -19,7 +19,8 @@ use crate::limits::BATCH_BYTES;
 use crate::reader::Cursor;
 
 /// The system records that a standby copies. It keeps its own settings and events.
-pub const COPIED_SECTIONS: [Section; 3] = [Section::Users, Section::Libraries, Section::Indexes];
+pub(crate) const COPIED_SECTIONS: [Section; 3] =
+    [Section::Users, Section::Libraries, Section::Indexes];
 
 fn is_copied(section: Section, name: &[u8]) -> bool {
     COPIED_SECTIONS.contains(&section)
@@ -93,7 +94,7 @@ impl std::fmt::Debug for Batch {
 }
 
 /// Builds one shard's batches during a follower step.
-pub struct Lane {
+pub(super) struct Lane {
     pub shard: u16,
     pub progress: Progress,
     pub open_batch: EffectLog,
@@ -107,7 +108,7 @@ pub struct Lane {
 }
 
 impl Lane {
-    pub fn new(shard: u16, progress: Progress, nonce: u64) -> Lane {
+    pub(super) fn new(shard: u16, progress: Progress, nonce: u64) -> Lane {
         let (open, batches, bytes) = Default::default();
         Lane {
             shard,
@@ -122,7 +123,7 @@ impl Lane {
     }
 
     /// Continues at the token, in the archive that it names.
-    pub fn seek(&mut self, token: Token, epoch: u64, joined: u64) {
+    pub(super) fn seek(&mut self, token: Token, epoch: u64, joined: u64) {
         let cursor = Cursor { cut: 0, cut_object: token.object, entry_object: token.object };
         let stage = Stage::Seek;
         let history = token.history;
@@ -133,7 +134,7 @@ impl Lane {
     }
 
     /// After an error the open batch must be discarded.
-    pub fn add_entry(&mut self, index: u64, payload: &[u8], cut: u64) -> Result<()> {
+    pub(super) fn add_entry(&mut self, index: u64, payload: &[u8], cut: u64) -> Result<()> {
         let payload = &*engine::effect::outcome::without_outcomes(payload);
         if self.open_batch.len() + payload.len() > BATCH_BYTES {
             self.close_batch(None);
@@ -204,7 +205,7 @@ impl Lane {
         Ok(())
     }
 
-    pub fn end_cut(&mut self, cut: &Cut, cursor: Cursor) {
+    pub(crate) fn end_cut(&mut self, cut: &Cut, cursor: Cursor) {
         let progress = &mut self.progress;
         progress.cursor = cursor;
         progress.time_ms = cut.point.time_ms;
@@ -217,7 +218,7 @@ impl Lane {
     }
 
     /// Makes a batch of what has changed.
-    pub fn close_batch(&mut self, keys: Option<u64>) {
+    pub(crate) fn close_batch(&mut self, keys: Option<u64>) {
         if self.open_batch.is_empty() && self.progress == self.batched_progress {
             return;
         }

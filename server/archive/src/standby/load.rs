@@ -19,7 +19,7 @@ use crate::object::{self, Kind, Record};
 use crate::plan::Plan;
 use crate::reader::Cursor;
 
-pub struct Load {
+pub(super) struct Load {
     pub shard: u16,
     pub parts: VecDeque<String>,
     /// Decodes the checkpoint's blocks. `None` once the checkpoint has ended.
@@ -28,7 +28,7 @@ pub struct Load {
 
 impl Load {
     /// Empties the shard.
-    pub fn begin(lane: &mut Lane, plan: &Plan, history: u64, input: &Input) -> Load {
+    pub(super) fn begin(lane: &mut Lane, plan: &Plan, history: u64, input: &Input) -> Load {
         lane.open_batch.flush_all();
         lane.progress = Progress {
             epoch: input.role.epoch,
@@ -46,7 +46,12 @@ impl Load {
 
     /// Loads `bytes`, the content of the first of `parts`. After an error the load must start
     /// again.
-    pub fn load_part(&mut self, lane: &mut Lane, bytes: Vec<u8>, input: &Input) -> Result<()> {
+    pub(crate) fn load_part(
+        &mut self,
+        lane: &mut Lane,
+        bytes: Vec<u8>,
+        input: &Input,
+    ) -> Result<()> {
         let name = self.parts.pop_front().unwrap_or_default();
         let damage = || Loss::Corrupt.of_object(&name) + ", or of a newer format";
         let body = object::body(&name, &bytes)?;

@@ -16,7 +16,7 @@ use crate::object;
 use crate::plan::{Plan, Target};
 use crate::store::ObjectStore;
 
-pub struct Lookahead {
+pub(super) struct Lookahead {
     logins: Logins,
     /// The logins include this cut.
     cut: u64,
@@ -25,14 +25,14 @@ pub struct Lookahead {
 
 impl Lookahead {
     /// Begins at the first shard's records and position.
-    pub fn new(records: &Records, progress: Progress) -> Lookahead {
+    pub(super) fn new(records: &Records, progress: Progress) -> Lookahead {
         let logins = Logins::new(records.clone(), progress.index);
         Lookahead { logins, cut: progress.cursor.cut, next_object: progress.cursor.entry_object }
     }
 
     /// Reads up to the newest cut. After a gap or an unreadable object, it begins again at the
     /// newest base.
-    pub fn advance(&mut self, store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<()> {
+    pub(super) fn advance(&mut self, store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<()> {
         let Some(Range { first, last, .. }) = catalogue.restorable().pop() else { return Ok(()) };
         let needs_base = first.number > self.cut
             || match self.read_log(store, last.object) {
@@ -64,7 +64,7 @@ impl Lookahead {
 
     /// Gives the first shard, which has `records`, a batch with the newer logins. Returns whether
     /// there are any. Otherwise the lane leaves out the edits that these logins have overtaken.
-    pub fn update(&self, lane: &mut Lane, records: &Records) -> bool {
+    pub(super) fn update(&self, lane: &mut Lane, records: &Records) -> bool {
         if self.cut < lane.progress.reach {
             return false;
         }

@@ -9,7 +9,7 @@ use super::role::Token;
 use crate::reader::Cursor;
 
 /// As `joined`: the source is itself a standby, so the shard stays loading.
-pub const NOT_JOINED: u64 = u64::MAX;
+pub(crate) const NOT_JOINED: u64 = u64::MAX;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
@@ -61,7 +61,7 @@ impl Progress {
             && self.token.is_some_and(|it| ![self.history, local_history].contains(&it.history))
     }
 
-    pub fn is_at(&self, cut: u64) -> bool {
+    pub(crate) fn is_at(&self, cut: u64) -> bool {
         !self.is_loading() && (self.cursor.cut, self.reach) == (cut, cut)
     }
 

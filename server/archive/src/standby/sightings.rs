@@ -16,24 +16,24 @@ pub(super) struct Sightings {
 }
 
 impl Sightings {
-    pub fn is_due(&self, cut: u64) -> bool {
+    pub(super) fn is_due(&self, cut: u64) -> bool {
         Some(cut) <= self.due_cut
     }
 
     /// The cuts that were seen up to `until_ms` become due.
-    pub fn advance(&mut self, until_ms: i64) {
+    pub(super) fn advance(&mut self, until_ms: i64) {
         while let Some((_, cut)) = self.pending.front().filter(|(at_ms, _)| *at_ms <= until_ms) {
             self.due_cut = Some(*cut);
             self.pending.pop_front();
         }
     }
 
-    pub fn wants_another(&self, now_ms: i64, until_ms: i64) -> bool {
+    pub(crate) fn wants_another(&self, now_ms: i64, until_ms: i64) -> bool {
         let period_ms = ((now_ms - until_ms) / SIGHTINGS_PER_DELAY).max(PERIOD_MS_MIN);
         self.pending.back().is_none_or(|(at_ms, _)| now_ms >= at_ms + period_ms)
     }
 
-    pub fn record(&mut self, now_ms: i64, newest_cut: u64) {
+    pub(super) fn record(&mut self, now_ms: i64, newest_cut: u64) {
         self.pending.push_back((now_ms, newest_cut));
     }
 }

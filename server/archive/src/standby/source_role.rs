@@ -17,7 +17,7 @@ use crate::object::{self, Kind, Record};
 use crate::store::ObjectStore;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SourceRole {
+pub(super) enum SourceRole {
     Primary,
     /// A standby since the switch with this id.
     Demoted(u64),
@@ -36,7 +36,7 @@ impl SourceRole {
 
 /// The newest entry with evidence decides. A thorough search goes back to the newest base, which
 /// always has the role. Otherwise a source that has long been idle counts as a primary.
-pub fn source_role(
+pub(crate) fn source_role(
     store: &dyn ObjectStore,
     catalogue: &Catalogue,
     is_thorough: bool,

@@ -6,25 +6,27 @@ use engine::error::{CommandError, c_text};
 pub type Why = &'static str;
 
 pub const SYNTAX: Why = "Syntax error";
-pub const UNKNOWN_NAME: Why = "Unknown command or category name in ACL";
-pub const ARGUMENT_OF_SUBCOMMAND: Why = "Allowing first-arg of a subcommand is not supported";
-pub const BEHIND_ALL_KEYS: Why = "Adding a pattern after the * pattern (or the 'allkeys' flag) is \
+pub(crate) const UNKNOWN_NAME: Why = "Unknown command or category name in ACL";
+pub(crate) const ARGUMENT_OF_SUBCOMMAND: Why =
+    "Allowing first-arg of a subcommand is not supported";
+pub(crate) const BEHIND_ALL_KEYS: Why = "Adding a pattern after the * pattern (or the 'allkeys' flag) is \
     not valid and does not have any effect. Try 'resetkeys' to start with an empty list of \
     patterns";
-pub const BEHIND_ALL_CHANNELS: Why = "Adding a pattern after the * pattern (or the 'allchannels' \
+pub(crate) const BEHIND_ALL_CHANNELS: Why = "Adding a pattern after the * pattern (or the 'allchannels' \
     flag) is not valid and does not have any effect. Try 'resetchannels' to start with an empty \
     list of channels";
-pub const NO_SUCH_PASSWORD: Why =
+pub(crate) const NO_SUCH_PASSWORD: Why =
     "The password you are trying to remove from the user does not exist";
-pub const NO_HASH: Why = "The password hash must be exactly 64 characters and contain only \
+pub(crate) const NO_HASH: Why = "The password hash must be exactly 64 characters and contain only \
     lowercase hexadecimal characters";
-pub const NO_SUCH_DATABASE: Why = "The provided database ID is out of range";
-pub const UNMATCHED: Why = "Unmatched parenthesis in selector definition";
-pub const NO_SUCH_METHOD: Why =
+pub(crate) const NO_SUCH_DATABASE: Why = "The provided database ID is out of range";
+pub(crate) const UNMATCHED: Why = "Unmatched parenthesis in selector definition";
+pub(crate) const NO_SUCH_METHOD: Why =
     "A user has login=password, login=certificate, login=jwt:ISSUER[:SUBJECTS] or login=iam";
-pub const TAKES_NO_PASSWORD: Why =
+pub(crate) const TAKES_NO_PASSWORD: Why =
     "This user does not log in by password. Give the rule login=password first";
-pub const TOO_MANY: Why = "A user has at most 1024 passwords, selectors, or rules of one kind";
+pub(crate) const TOO_MANY: Why =
+    "A user has at most 1024 passwords, selectors, or rules of one kind";
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct RuleError {
@@ -34,7 +36,7 @@ pub struct RuleError {
 
 impl RuleError {
     /// The message for the server log. Omits rules that may be mistyped passwords.
-    pub fn without_secrets(&self) -> String {
+    pub(crate) fn without_secrets(&self) -> String {
         match self.rule.first() {
             Some(b'+' | b'-' | b'~' | b'&' | b'%') => {
                 format!("Error in applying operation '{}': {}", self.rule.escape_ascii(), self.why)

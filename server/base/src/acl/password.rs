@@ -22,7 +22,7 @@ impl Hash {
     }
 
     /// Compares with all `hashes` in constant time.
-    pub fn is_among(&self, hashes: &[Hash]) -> bool {
+    pub(crate) fn is_among(&self, hashes: &[Hash]) -> bool {
         hashes.iter().fold(Choice::from(0), |found, hash| found | hash.0.ct_eq(&self.0)).into()
     }
 }

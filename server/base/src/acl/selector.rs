@@ -47,7 +47,7 @@ impl Selector {
         Selector { commands: Commands::all(), keys: None, channels: None, databases: None }
     }
 
-    pub fn has_everything(&self) -> bool {
+    pub(crate) fn has_everything(&self) -> bool {
         self.commands.has_all()
             && self.has_all_keys(READ | WRITE)
             && self.channels.is_none()
@@ -94,7 +94,7 @@ impl Selector {
         self.databases.as_ref().is_none_or(|databases| databases.contains(&db.into()))
     }
 
-    pub fn has_all_databases(&self) -> bool {
+    pub(crate) fn has_all_databases(&self) -> bool {
         self.databases.is_none() || (0..DATABASE_COUNT as u16).all(|db| self.has_database(db))
     }
 

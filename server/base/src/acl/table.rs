@@ -147,7 +147,7 @@ impl Users {
     }
 
     /// The cluster's `requirepass`, with [`Users::password_changes`] as of its CONFIG SET.
-    pub fn set_cluster_requirepass(&mut self, hash: Option<Hash>, set_at: Option<u64>) {
+    pub(crate) fn set_cluster_requirepass(&mut self, hash: Option<Hash>, set_at: Option<u64>) {
         self.requirepass = hash;
         self.requirepass_set_at = set_at;
         self.rebuild_default_user();

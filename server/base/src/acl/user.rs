@@ -16,7 +16,7 @@ pub const DEFAULT: &[u8] = b"default";
 
 /// The user that `quoring-ctl rescue` creates, and a generation that no stored user reaches.
 pub const RESCUE: &[u8] = b"rescue";
-pub const RESCUE_GENERATION: u64 = i64::MAX as u64;
+pub(crate) const RESCUE_GENERATION: u64 = i64::MAX as u64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
@@ -48,7 +48,7 @@ impl User {
         }
     }
 
-    pub fn unlimited(name: &[u8], passwords: Passwords) -> User {
+    pub(crate) fn unlimited(name: &[u8], passwords: Passwords) -> User {
         let new = User::new(name, ParseOptions::default());
         User { is_enabled: true, passwords, root: Selector::everything(), ..new }
     }

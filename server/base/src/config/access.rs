@@ -66,7 +66,7 @@ impl Default for Access {
 impl Access {
     /// As in Redis, a relative `aclfile` is looked for in the data directory. The working
     /// directory comes next.
-    pub fn read_users(&mut self, directory: &Path) -> Result<(), String> {
+    pub(crate) fn read_users(&mut self, directory: &Path) -> Result<(), String> {
         let lines = std::mem::take(&mut self.lines);
         let Some(path) = &mut self.file else {
             self.users = file::parse("`user` lines", &lines, self.reading)?.into();
@@ -106,7 +106,7 @@ impl Access {
 }
 
 /// Joins the words of a `user` line of a redis.conf, where a password in quotes may have spaces.
-pub fn join_rules(words: &[Vec<u8>]) -> Vec<u8> {
+pub(crate) fn join_rules(words: &[Vec<u8>]) -> Vec<u8> {
     let rule = |word: &Vec<u8>| match &word[..] {
         [b'>', password @ ..] => format!("#{}", Hash::of(password)).into_bytes(),
         [b'<', password @ ..] => format!("!{}", Hash::of(password)).into_bytes(),

@@ -148,7 +148,7 @@ pub fn parse_sse(text: &str) -> Result<String, String> {
     Ok(name.ok_or("argument must be 'AES256', 'aws:kms' or 'aws:kms:dsse'")?.into())
 }
 
-pub fn parse_upload_concurrency(text: &str) -> Result<usize, String> {
+pub(crate) fn parse_upload_concurrency(text: &str) -> Result<usize, String> {
     let count = text.parse().ok().filter(|count| (1..=UPLOADS_MAX).contains(count));
     count.ok_or_else(|| format!("argument must be between 1 and {UPLOADS_MAX} inclusive"))
 }

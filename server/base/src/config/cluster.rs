@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// This node's host name in `--nodes`, unless it is an IP address.
-    pub fn own_name(&self) -> Option<&str> {
+    pub(crate) fn own_name(&self) -> Option<&str> {
         let (_, name) = self.names.iter().find(|(node, _)| *node == self.node)?;
         name.rsplit_once(':').map(|(host, _)| host)
     }
@@ -160,7 +160,7 @@ impl Cluster {
     }
 
     /// The nodes as `--nodes` names them.
-    pub fn nodes_text(&self) -> String {
+    pub(crate) fn nodes_text(&self) -> String {
         let name = |(node, address): &(NodeId, SocketAddr)| format!("{}={address}", node.0);
         self.nodes.iter().map(name).collect::<Vec<_>>().join(",")
     }

@@ -100,7 +100,10 @@ impl Config {
     }
 
     /// Each core with its port, for one port of the node.
-    pub fn ports_of_cores(&self, node_port: u16) -> impl Iterator<Item = (u16, u16)> + use<> {
+    pub(crate) fn ports_of_cores(
+        &self,
+        node_port: u16,
+    ) -> impl Iterator<Item = (u16, u16)> + use<> {
         let all = move |ports: CorePorts| {
             (0..ports.cores).map(move |core| (core, ports.port_of(core, node_port)))
         };
@@ -179,7 +182,7 @@ impl Config {
 }
 
 /// Whether the text asks for a port for each core.
-pub fn parse_endpoint(text: &str) -> Result<bool, String> {
+pub(crate) fn parse_endpoint(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "node" => Ok(false),
         "core" => Ok(true),

@@ -20,7 +20,7 @@ impl Fixed {
 }
 
 /// Settings that Redis accepts only at startup.
-pub const IMMUTABLE: &[&str] = &[
+pub(crate) const IMMUTABLE: &[&str] = &[
     "always-show-logo",
     "daemonize",
     "enable-module-command",

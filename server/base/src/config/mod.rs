@@ -30,7 +30,7 @@ pub mod log_filter;
 pub mod memory_text;
 pub mod nearest;
 pub mod output_limits;
-pub mod redis_conf;
+pub(crate) mod redis_conf;
 pub(crate) mod redis_files;
 mod redis_flags;
 pub mod rewrite;

@@ -94,7 +94,7 @@ const INCLUDE_DEPTH_MAX: usize = 16;
 
 /// The applied and the ignored settings of a file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct ParsedConf {
+pub(crate) struct ParsedConf {
     /// Name and value, in the file's order.
     pub settings: Vec<(String, Vec<u8>)>,
     /// A phrase for each ignored setting.
@@ -102,7 +102,7 @@ pub struct ParsedConf {
 }
 
 /// Whether a text is of this form rather than TOML: `name value`, without `=`.
-pub fn is_redis_conf(text: &str) -> bool {
+pub(crate) fn is_redis_conf(text: &str) -> bool {
     let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
     first.is_some_and(|line| {
         let rest = line
@@ -121,12 +121,12 @@ pub fn is_redis_conf(text: &str) -> bool {
 }
 
 /// Whether this is a Redis setting whose value is checked here.
-pub fn is_known(name: &str) -> bool {
+pub(crate) fn is_known(name: &str) -> bool {
     fixed::find(name).is_some() || name == "databases" || REJECTED.iter().any(|(n, _)| *n == name)
 }
 
 /// `is_setting` recognizes this server's startup settings; `read` loads included files.
-pub fn parse(
+pub(crate) fn parse(
     text: &str,
     is_setting: &dyn Fn(&str) -> bool,
     read: &dyn Fn(&str) -> Result<Vec<String>, String>,
@@ -215,7 +215,7 @@ fn parse_into(
 }
 
 /// Returns `None` if the setting applies, or else a note on why it is ignored.
-pub fn take(
+pub(crate) fn take(
     name: &str,
     value: &str,
     is_setting: &dyn Fn(&str) -> bool,

@@ -7,13 +7,13 @@ use super::redis_conf;
 
 /// How many words a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Words {
+pub(super) enum Words {
     One,
     Some,
 }
 
 /// Separates supported arguments from ignored flags. `flag_arity` recognizes supported flags.
-pub fn split(
+pub(super) fn split(
     arguments: impl IntoIterator<Item = OsString>,
     flag_arity: impl Fn(&str) -> Option<Words>,
 ) -> Result<(Vec<OsString>, Vec<String>), String> {

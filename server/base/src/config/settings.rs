@@ -21,8 +21,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 pub use row::{Change, Set, Setting};
-pub use rows::TOPICS;
-pub use values::SetError;
+pub(crate) use rows::TOPICS;
+pub(crate) use values::SetError;
 
 use super::access::USER;
 use super::fixed::{self, FIXED, Fixed};
@@ -32,10 +32,10 @@ use crate::acl::password::Hash;
 pub const PASSWORD: &str = "requirepass";
 pub const PASSPHRASE: &str = "tls-key-file-pass";
 /// Never quoted in errors: a rejected value may be a key itself.
-pub const ENCRYPTION_KEY: &str = "encryption-key";
-pub const PREVIOUS_KEY: &str = "encryption-previous-key";
-pub const ENCRYPTION_REQUIRED: &str = "encryption-required";
-pub const ARCHIVE_WINDOW: &str = "archive-window";
+pub(crate) const ENCRYPTION_KEY: &str = "encryption-key";
+pub(crate) const PREVIOUS_KEY: &str = "encryption-previous-key";
+pub(crate) const ENCRYPTION_REQUIRED: &str = "encryption-required";
+pub(crate) const ARCHIVE_WINDOW: &str = "archive-window";
 pub const TOKEN: &str = "cluster-token";
 
 const IMMUTABLE: &str = "can't set immutable config";
@@ -131,7 +131,7 @@ impl Setting {
 
 impl Config {
     /// An empty password removes `requirepass`.
-    pub fn set_password(&mut self, password: &[u8]) {
+    pub(crate) fn set_password(&mut self, password: &[u8]) {
         self.requirepass = (!password.is_empty()).then(|| password.to_owned());
         self.overrides.is_password_outdated = false;
     }

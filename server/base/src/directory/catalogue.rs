@@ -118,7 +118,8 @@ impl Files {
 
     /// Removes and returns the name of an obsolete file, if any.
     #[inline]
-    pub fn take_outdated(&mut self, shard: ShardId, is_disk_low: bool) -> Option<String> {
+    #[cfg(test)]
+    pub(crate) fn take_outdated(&mut self, shard: ShardId, is_disk_low: bool) -> Option<String> {
         self.take_outdated_after(shard, None, is_disk_low)
     }
 

@@ -81,7 +81,7 @@ impl OriginFile {
 }
 
 impl Origin {
-    pub fn to_file(&self, born_ns: Option<i64>, cluster: &str) -> OriginFile {
+    pub(crate) fn to_file(&self, born_ns: Option<i64>, cluster: &str) -> OriginFile {
         let met = self.met.iter();
         let mut file = OriginFile {
             starts: self.start.count,

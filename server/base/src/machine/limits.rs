@@ -18,7 +18,7 @@ pub const FILE_OPERATIONS_MAX: usize = 64;
 pub const VALUE_READS_MAX: usize = 64;
 
 /// Maximum TCP keepalive idle time: Linux's `MAX_TCP_KEEPIDLE`.
-pub const KEEPALIVE_S_MAX: u32 = 32_767;
+pub(crate) const KEEPALIVE_S_MAX: u32 = 32_767;
 
 /// Connections of a core to the targets of MIGRATE. Each takes a descriptor, and a thread while it
 /// is in use. Further commands queue.

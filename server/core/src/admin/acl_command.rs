@@ -76,7 +76,7 @@ pub(crate) fn acl_command(
 }
 
 /// The records that SETUSER, DELUSER or LOAD has to write, and the lines that LOAD has read.
-pub fn changes_of(
+pub(crate) fn changes_of(
     context: &Context,
     subcommand: &str,
     args: Args<'_>,

@@ -36,7 +36,7 @@ pub(crate) fn command_command(connection: &mut Connection, spec: &CommandSpec, a
     });
 }
 
-pub fn find_by_full_name(name: &[u8]) -> Option<&'static CommandSpec> {
+pub(crate) fn find_by_full_name(name: &[u8]) -> Option<&'static CommandSpec> {
     match name.iter().position(|b| *b == b'|') {
         None => table::find(name),
         Some(separator) => {
@@ -102,7 +102,7 @@ fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec) {
 }
 
 /// The subcommands listed to clients. DEBUG's are hidden, being for developers.
-pub fn shown_subcommands(spec: &CommandSpec) -> &'static [CommandSpec] {
+pub(crate) fn shown_subcommands(spec: &CommandSpec) -> &'static [CommandSpec] {
     if spec.has(PROTECTED) { &[] } else { spec.subcommands }
 }
 

@@ -9,7 +9,7 @@ use engine::reply::Reply;
 
 use super::command_command::find_by_full_name;
 
-pub fn write_docs(reply: &mut Reply<'_>, args: Args<'_>) {
+pub(crate) fn write_docs(reply: &mut Reply<'_>, args: Args<'_>) {
     if args.len() == 2 {
         reply.map(table::all().count());
         table::all().for_each(|spec| write_command_docs(reply, spec));

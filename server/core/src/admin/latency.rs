@@ -142,7 +142,7 @@ fn merge_events(responses: &[CoreResponse]) -> BTreeMap<&'static str, Event> {
 }
 
 /// Formats a duration as `7s`, `12m`, `3h` or `2d`.
-pub fn short_time(seconds: i64) -> String {
+pub(crate) fn short_time(seconds: i64) -> String {
     let mut text = String::new();
     let (value, unit) = match seconds {
         ..60 => (seconds, 's'),
@@ -156,7 +156,11 @@ pub fn short_time(seconds: i64) -> String {
 }
 
 /// The histograms of these commands over all cores; of all commands where none is named.
-pub fn write_histograms(reply: &mut Reply<'_>, responses: &[CoreResponse], names: &[String]) {
+pub(crate) fn write_histograms(
+    reply: &mut Reply<'_>,
+    responses: &[CoreResponse],
+    names: &[String],
+) {
     let mut sums: BTreeMap<&str, Histogram> = BTreeMap::new();
     for response in responses {
         let CoreResponse::Histograms(histograms) = response else { continue };

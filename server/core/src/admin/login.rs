@@ -82,7 +82,7 @@ pub(crate) fn log_in(
 
 /// Logs a new connection in as the first of a verified certificate's names that is an enabled
 /// user. A user with `nopass` does not count: the certificate would only seem to protect it.
-pub fn log_in_by_certificate(
+pub(crate) fn log_in_by_certificate(
     context: &mut Context,
     connection: &mut Connection,
     names: &[impl AsRef<[u8]>],

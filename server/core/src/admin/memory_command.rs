@@ -39,7 +39,7 @@ pub(crate) fn memory_command(
     fan_outs.ask(CoreRequest::Snapshot, ReplyKind::Memory(view));
 }
 
-pub fn write_memory(reply: &mut Reply<'_>, stats: &MemoryStats, view: MemoryView) {
+pub(crate) fn write_memory(reply: &mut Reply<'_>, stats: &MemoryStats, view: MemoryView) {
     match view {
         MemoryView::Stats => write_stats(reply, stats),
         MemoryView::Doctor => reply.verbatim(&doctor_report(stats)),

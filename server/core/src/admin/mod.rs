@@ -12,14 +12,14 @@
 //! - [`hotkeys`]. [`node_token`], [`encryption`]: rotation of secrets.
 //! - `loading`: keeps applications out of an incomplete database.
 
-pub mod acl_command;
+pub(crate) mod acl_command;
 pub mod answers;
 pub mod archive;
 pub mod audit;
 pub mod client;
 pub mod cluster;
-pub mod command_command;
-pub mod config_command;
+pub(crate) mod command_command;
+pub(crate) mod config_command;
 pub mod debug;
 pub mod docs;
 mod drift;
@@ -32,11 +32,11 @@ pub mod info;
 pub mod latency;
 pub(crate) mod loading;
 pub mod login;
-pub mod lolwut;
-pub mod memory_command;
+pub(crate) mod lolwut;
+pub(crate) mod memory_command;
 pub mod migrate;
 mod modules;
-pub mod node_token;
+pub(crate) mod node_token;
 pub mod nodes;
 pub mod pause;
 pub mod permissions;

@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::metrics::snapshot::Snapshot;
 
 /// The list in the replies of MODULE LIST and HELLO.
-pub fn write_modules(reply: &mut Reply<'_>) {
+pub(crate) fn write_modules(reply: &mut Reply<'_>) {
     reply.array(Module::all().count());
     for Module { name, version, .. } in Module::all() {
         reply.map(4);
@@ -19,7 +19,7 @@ pub fn write_modules(reply: &mut Reply<'_>) {
 }
 
 /// The section of INFO.
-pub fn info() -> String {
+pub(super) fn info() -> String {
     const CONSTANT: &str = "api=1,filters=0,usedby=[],using=[],options=[]";
     Module::all().fold("# Modules\r\n".into(), |text, Module { name, version, .. }| {
         format!("{text}module:name={name},ver={version},{CONSTANT}\r\n")
@@ -27,7 +27,7 @@ pub fn info() -> String {
 }
 
 /// The search section of INFO, with the names of MemoryDB and Valkey.
-pub fn info_search(context: &Context, totals: &Snapshot) -> String {
+pub(crate) fn info_search(context: &Context, totals: &Snapshot) -> String {
     let (count, bytes) = (context.settings.catalog.schemas().len(), totals.index_bytes);
     let status = if totals.is_backfilling { "IN_PROGRESS" } else { "NO_ACTIVITY" };
     let temporary = context.settings.catalog.schemas().filter(|it| it.idle_ms.is_some()).count();

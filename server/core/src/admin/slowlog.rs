@@ -113,7 +113,7 @@ fn commandlog_command(
 }
 
 /// The newest entries of all cores.
-pub fn write_entries(
+pub(crate) fn write_entries(
     reply: &mut Reply<'_>,
     responses: &[CoreResponse],
     count: usize,
@@ -162,7 +162,7 @@ fn readable_words(command: Args<'_>, reader: &User) -> usize {
 }
 
 /// The newest entries of SLOWLOG STAGES of all cores.
-pub fn write_passages(
+pub(crate) fn write_passages(
     reply: &mut Reply<'_>,
     responses: &[CoreResponse],
     count: usize,

@@ -5,7 +5,7 @@
 //! - `cuts`: consistent points with spread leaders. `final_cut`: the last writes at a shutdown.
 //! - `standby`: applies another database's archive. `role`: primary or standby.
 
-pub mod archive;
+pub(crate) mod archive;
 pub(crate) mod cuts;
 pub(crate) mod final_cut;
 pub(crate) mod role;

@@ -120,7 +120,7 @@ impl ActiveCheckpoint {
     }
 
     /// Abandons the checkpoint because the shard was unloaded.
-    pub fn lose_shard(&mut self) {
+    pub(crate) fn lose_shard(&mut self) {
         self.is_scan_done = true;
         self.writer.abandon(SHARD_UNLOADED);
     }

@@ -143,12 +143,12 @@ impl Archiving {
 
     /// Whether this node lacks access to the archive or its key, or finds another one or none
     /// there. Only the coordinator knows.
-    pub fn is_unusable(&self) -> bool {
+    pub(crate) fn is_unusable(&self) -> bool {
         self.failed_steps >= FAILED_STEPS_MAX || self.empty_steps > ARCHIVE_WATCH_STEPS
     }
 
     /// Starts over if the setting `archive` has changed. Returns whether it has.
-    pub fn reset_if_relocated(&mut self, context: &Context) -> bool {
+    pub(crate) fn reset_if_relocated(&mut self, context: &Context) -> bool {
         let location = &context.config.archive.location;
         if *location == self.location {
             return false;
@@ -190,19 +190,19 @@ impl Archiving {
     }
 
     /// Whether this node's log contradicts the archive. Only a leader compares them.
-    pub fn has_diverged(&self) -> bool {
+    pub(crate) fn has_diverged(&self) -> bool {
         self.figures.error.as_deref() == Some(OTHER_HISTORY)
     }
 
     /// A leader reports that its log contradicts the archive.
-    pub fn on_divergence_report(&mut self, context: &Context) {
+    pub(crate) fn on_divergence_report(&mut self, context: &Context) {
         if context.now.mono_ns >= self.diverged_until_ns {
             tracing::error!("the leader reports that {OTHER_HISTORY}");
         }
         self.diverged_until_ns = divergence_deadline_ns(context);
     }
 
-    pub fn set_leader(&mut self, context: &Context, leader: Option<NodeId>) {
+    pub(crate) fn set_leader(&mut self, context: &Context, leader: Option<NodeId>) {
         if self.leader.map(|(node, _)| node) != leader {
             self.leader = leader.map(|node| (node, divergence_deadline_ns(context)));
             self.step_when_confirmed(context.now.mono_ns);
@@ -248,7 +248,12 @@ impl Archiving {
         }
     }
 
-    pub fn on_node_stopping(&mut self, context: &Context, node: NodeId, stage: ShutdownStage) {
+    pub(crate) fn on_node_stopping(
+        &mut self,
+        context: &Context,
+        node: NodeId,
+        stage: ShutdownStage,
+    ) {
         if self.shutdowns.stopping_nodes.insert(node, (stage, context.now.mono_ns)).is_none() {
             self.shutdowns.next_tick_ns = Some(0);
             self.due_ns = 0;
@@ -266,7 +271,7 @@ impl Archiving {
     }
 
     /// The next cut is made even if nothing has changed.
-    pub fn force_cut(&mut self) {
+    pub(crate) fn force_cut(&mut self) {
         self.changes_at_last_cut = None;
         self.is_up_to_date = false;
     }
@@ -293,7 +298,7 @@ impl Archiving {
     }
 
     /// Makes a cut and a step due now. Returns whether the archive has every write.
-    pub fn expedite(&mut self) -> bool {
+    pub(crate) fn expedite(&mut self) -> bool {
         if self.leader_epoch.is_some() && !self.is_up_to_date {
             self.next_cut_ns = 0;
             self.next_step_ns = 0;
@@ -304,7 +309,7 @@ impl Archiving {
     }
 
     /// Whether a step and a cut are due. `leader_epoch` is `None` at a follower.
-    pub fn take_due(
+    pub(crate) fn take_due(
         &mut self,
         context: &Context,
         leader_epoch: Option<LeaderEpoch>,
@@ -335,7 +340,7 @@ impl Archiving {
     }
 
     /// Whether to take a cut. Unchanged data gets one a minute.
-    pub fn wants_cut(&mut self, changes: Option<u64>) -> bool {
+    pub(crate) fn wants_cut(&mut self, changes: Option<u64>) -> bool {
         self.skipped_cuts += 1;
         let has_changed = changes.is_none() || changes != self.changes_at_last_cut;
         let stored = &self.figures.catalogue;
@@ -345,7 +350,7 @@ impl Archiving {
         has_changed || self.skipped_cuts >= ARCHIVE_IDLE_CUTS || self.awaits_cut()
     }
 
-    pub fn on_cut(&mut self, context: &Context, changes: u64, time_ms: i64) {
+    pub(crate) fn on_cut(&mut self, context: &Context, changes: u64, time_ms: i64) {
         self.cut_time_ms = Some(time_ms);
         self.changes_at_last_cut = Some(changes);
         self.skipped_cuts = 0;
@@ -402,7 +407,7 @@ impl Archiving {
     }
 
     /// Starts one background run of the archiver.
-    pub fn start_step(
+    pub(crate) fn start_step(
         &mut self,
         context: &mut Context,
         (leader_epoch, leads_first_shard): (Option<LeaderEpoch>, bool),
@@ -473,14 +478,14 @@ impl Archiving {
         context.outputs.push(Output::Log(StorageOperation::Archive(Box::new(step))));
     }
 
-    pub fn is_rehearsal_due(&self, context: &Context) -> bool {
+    pub(crate) fn is_rehearsal_due(&self, context: &Context) -> bool {
         let since_ns = self.last_rehearsal_ns.max(context.started.mono_ns);
         let elapsed_ms = context.now.mono_ns.saturating_sub(since_ns) / 1_000_000;
         context.config.archive.rehearse_every_ms.is_some_and(|every_ms| elapsed_ms >= every_ms)
     }
 
     /// Starts a restore rehearsal. False if one is in progress, or if it fails immediately.
-    pub fn start_rehearsal(
+    pub(crate) fn start_rehearsal(
         &mut self,
         context: &mut Context,
         is_missing: impl Fn(u16) -> bool,
@@ -501,7 +506,7 @@ impl Archiving {
         starts
     }
 
-    pub fn on_rehearsed(&mut self, context: &Context, result: Result<(), String>) {
+    pub(crate) fn on_rehearsed(&mut self, context: &Context, result: Result<(), String>) {
         match &result {
             Ok(()) => tracing::info!("restore rehearsal succeeded: the archive matches this node"),
             Err(error) => tracing::error!(
@@ -605,7 +610,7 @@ fn short_pause_ns(context: &Context) -> u64 {
 
 impl Archiving {
     /// Handles a finished step. Returns what the base backup in progress needs next.
-    pub fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
+    pub(crate) fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
         self.is_step_running = false;
         self.due_ns = 0;
         if std::mem::take(&mut self.is_step_obsolete) {

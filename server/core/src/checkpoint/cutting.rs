@@ -64,7 +64,7 @@ impl CutState {
 
 impl CutAttempt {
     /// Records the first note received for each shard.
-    pub fn take_notes(&mut self, from: NodeId, notes: &[ShardCutPoint]) {
+    pub(crate) fn take_notes(&mut self, from: NodeId, notes: &[ShardCutPoint]) {
         for note in notes {
             let recorded = self.notes.get_mut(usize::from(note.shard));
             if let Some(recorded) = recorded {
@@ -75,7 +75,7 @@ impl CutAttempt {
 
     /// Marks notes as confirmed: their sender withheld replies until all notes had arrived, and has
     /// committed those entries. Only a note that matches the recorded one counts.
-    pub fn confirm(&mut self, from: NodeId, notes: &[ShardCutPoint]) {
+    pub(crate) fn confirm(&mut self, from: NodeId, notes: &[ShardCutPoint]) {
         for note in notes.iter().filter(|_| self.time_ms.is_some()) {
             if let Some(Some((recorded, node, is_confirmed))) =
                 self.notes.get_mut(usize::from(note.shard))
@@ -111,7 +111,7 @@ pub(crate) struct UnloggedCuts {
 
 impl UnloggedCuts {
     #[inline]
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         !self.queue.is_empty() || !self.marks.is_empty()
     }
 }
@@ -125,7 +125,7 @@ pub(super) struct CutWatch {
 
 impl CutWatch {
     /// Tells the archiver whether cuts are overdue. Call for each of its steps.
-    pub fn inform(
+    pub(crate) fn inform(
         &mut self,
         context: &Context,
         cores: &[CoreView],

@@ -10,14 +10,14 @@
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
 pub mod active;
-pub mod archiving;
-pub mod cutting;
+pub(crate) mod archiving;
+pub(crate) mod cutting;
 mod damage;
 pub mod drive;
 pub mod pinned;
-pub mod presence;
+pub(crate) mod presence;
 mod shrinkage;
-pub mod shutdowns;
+pub(crate) mod shutdowns;
 mod soundness;
 pub mod space;
 mod split;
@@ -150,7 +150,7 @@ impl Checkpoints {
     /// Counts a logged entry. A checkpoint is due once the shard's logged bytes exceed both
     /// `min_bytes` and the size of its last checkpoint.
     #[inline]
-    pub fn note_logged(&mut self, shard: u16, bytes: usize, min_bytes: u64) {
+    pub(crate) fn note_logged(&mut self, shard: u16, bytes: usize, min_bytes: u64) {
         // Empty entries count too.
         self.logged_bytes[usize::from(shard)] += bytes.max(1) as u64;
         self.check_log_threshold(shard, min_bytes);
@@ -226,7 +226,7 @@ impl Checkpoints {
     }
 
     /// Whether a checkpoint exists at a later index.
-    pub fn has_behind(&self, shard: u16, index: Index) -> bool {
+    pub(crate) fn has_behind(&self, shard: u16, index: Index) -> bool {
         self.files[usize::from(shard)].newest() > index
     }
 
@@ -239,7 +239,7 @@ impl Checkpoints {
     }
 
     /// Whether an operation on a file of checkpoints may be in progress.
-    pub fn uses_directory(&self) -> bool {
+    pub(crate) fn uses_directory(&self) -> bool {
         self.active.is_some() || self.is_removing || self.summary.is_being_written
     }
 
@@ -253,7 +253,7 @@ impl Checkpoints {
     }
 
     /// Stops relying on a possibly corrupt checkpoint, and schedules a new one.
-    pub fn distrust(&mut self, shard: ShardId, index: Index) {
+    pub(crate) fn distrust(&mut self, shard: ShardId, index: Index) {
         if index >= self.first_index {
             self.files_mut(shard.0).distrust(index);
             self.schedule(shard.0);
@@ -261,14 +261,14 @@ impl Checkpoints {
     }
 
     /// Records a checkpoint received from another node.
-    pub fn add_received(&mut self, shard: u16, index: Index, bytes: u64) {
+    pub(crate) fn add_received(&mut self, shard: u16, index: Index, bytes: u64) {
         self.stats.received += 1;
         self.damage.forget_stamp(ShardId(shard), index);
         self.files_mut(shard).add(index, bytes);
     }
 
     /// The shard whose checkpoint is in progress, or next.
-    pub fn current_shard(&self) -> Option<u16> {
+    pub(crate) fn current_shard(&self) -> Option<u16> {
         self.active.as_ref().map(ActiveCheckpoint::shard).or_else(|| self.next_shard())
     }
 }
@@ -297,7 +297,7 @@ impl LogGrowth {
         LogGrowth { startup_bytes, size_at_checkpoint: vec![0; shards], ..LogGrowth::default() }
     }
 
-    pub fn note_begun(&mut self, shard: u16, written_bytes: u64) {
+    pub(crate) fn note_begun(&mut self, shard: u16, written_bytes: u64) {
         self.size_at_checkpoint[usize::from(shard)] = self.startup_bytes + written_bytes;
     }
 }

@@ -32,11 +32,11 @@ impl ShutdownTracker {
         self.next_tick_ns.or(self.wait_deadline_ns).unwrap_or(u64::MAX)
     }
 
-    pub fn stage_of(&self, node: NodeId) -> Option<ShutdownStage> {
+    pub(crate) fn stage_of(&self, node: NodeId) -> Option<ShutdownStage> {
         self.stopping_nodes.get(&node).map(|(stage, _)| *stage)
     }
 
-    pub fn nodes_in_stage(&self, stage: ShutdownStage) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn nodes_in_stage(&self, stage: ShutdownStage) -> impl Iterator<Item = NodeId> {
         self.stopping_nodes.iter().filter(move |(_, it)| it.0 == stage).map(|(node, _)| *node)
     }
 }

@@ -21,7 +21,7 @@ use replication::log::{LogWriter, Shortage};
 
 use super::Checkpoints;
 use crate::context::Context;
-pub use crate::mesh::disk_usage::DiskUsage;
+pub(crate) use crate::mesh::disk_usage::DiskUsage;
 use crate::mesh::message::Message;
 use crate::store::Store;
 
@@ -72,7 +72,7 @@ pub fn segment_bytes_for(capacity_bytes: u64, cores: u64) -> u64 {
 
 impl DiskUsage {
     /// The directory's capacity: its estimated usage plus the free space.
-    pub fn room_bytes(&self, available_bytes: u64) -> u64 {
+    pub(crate) fn room_bytes(&self, available_bytes: u64) -> u64 {
         let core_bytes = self.log_bytes + self.checkpoint_bytes + self.written_bytes;
         available_bytes.saturating_add(self.cores * core_bytes)
     }
@@ -89,7 +89,7 @@ impl DiskUsage {
 
     /// Whether the data and the next checkpoint would not fit even after all cleanup. With more
     /// data, not even deletions could ever free the log.
-    pub fn is_outgrown(&self, available_bytes: u64) -> bool {
+    pub(crate) fn is_outgrown(&self, available_bytes: u64) -> bool {
         let (capacity, segments) = (self.room_bytes(available_bytes), SEGMENTS_LEAST + 1);
         let current_log_bytes = self.cores * self.log_bytes.min(segments * self.segment_bytes);
         // A temporarily shorter log frees no room for data: a restart picks the segment size anew.
@@ -102,7 +102,8 @@ impl DiskUsage {
 
     /// The cap on the log volume that triggers a shard's checkpoint. The log gets up to four times
     /// as long, and longer if it grows during a checkpoint.
-    pub fn wanted_bytes_max(&self, available_bytes: u64) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn wanted_bytes_max(&self, available_bytes: u64) -> u64 {
         self.threshold_bytes_max_for(self.newest_bytes, available_bytes)
     }
 

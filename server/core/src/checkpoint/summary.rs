@@ -25,7 +25,7 @@ pub(super) struct SummaryFile {
 }
 
 impl SummaryFile {
-    pub fn begin_write(&mut self, context: &mut Context, summary: &LogSummary) {
+    pub(crate) fn begin_write(&mut self, context: &mut Context, summary: &LogSummary) {
         self.written_lsn = summary.position().lsn;
         self.unwritten = Some(summary.encode());
         self.is_being_written = true;
@@ -33,7 +33,7 @@ impl SummaryFile {
         context.outputs.push(Output::Log(StorageOperation::Checkpoint(create)));
     }
 
-    pub fn on_operation_done(&mut self, context: &mut Context, result: Result<(), OsError>) {
+    pub(crate) fn on_operation_done(&mut self, context: &mut Context, result: Result<(), OsError>) {
         match (self.unwritten.take(), result) {
             (Some(buffer), Ok(())) => {
                 let write = FileOperation::Write { offset: 0, buffer };

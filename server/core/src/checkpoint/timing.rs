@@ -12,12 +12,12 @@ pub(super) struct Timing {
 }
 
 impl Timing {
-    pub fn end(&mut self, now_ns: u64) {
+    pub(super) fn end(&mut self, now_ns: u64) {
         self.last_duration_ns = self.began_ns.take().map(|ns| now_ns.saturating_sub(ns));
     }
 
     /// BGSAVE and BGREWRITEAOF do the same, so their fields have the same values.
-    pub fn report(&self, counters: &mut Counters, is_requested: bool, now_ns: u64) {
+    pub(super) fn report(&self, counters: &mut Counters, is_requested: bool, now_ns: u64) {
         let Timing { began_ns, last_duration_ns, failures_in_row } = *self;
         // A requested save may still wait for its first checkpoint.
         let current_ns = began_ns.map(|ns| now_ns.saturating_sub(ns)).or(is_requested.then_some(0));

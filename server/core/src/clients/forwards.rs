@@ -10,7 +10,7 @@ use crate::mesh::routing::forward::ForwardedCommands;
 
 /// Commands of other cores that run here.
 #[derive(Default)]
-pub struct Forwards {
+pub(crate) struct Forwards {
     /// Scratch buffer for a forwarded command's reply, until its destination is known.
     pub(crate) reply_buffer: Vec<u8>,
 
@@ -24,7 +24,7 @@ pub struct Forwards {
 
 impl Forwards {
     /// Whether no forwarded command is deferred.
-    pub fn has_run_all(&self) -> bool {
+    pub(crate) fn has_run_all(&self) -> bool {
         self.rest.is_none()
     }
 

@@ -64,7 +64,11 @@ impl Migrations {
     }
 
     /// Returns the command to resume, if its client is still connected.
-    pub fn on_exchanged(&mut self, context: &mut Context, done: Exchange) -> Option<OwnedArgs> {
+    pub(crate) fn on_exchanged(
+        &mut self,
+        context: &mut Context,
+        done: Exchange,
+    ) -> Option<OwnedArgs> {
         self.running -= 1;
         let close_at_ns = context.now.mono_ns + MIGRATE_IDLE_NS_MAX;
         self.idle.extend(done.socket.map(|socket| (close_at_ns, done.target, socket)));
@@ -84,11 +88,11 @@ impl Migrations {
         self.by_client.remove(&client).into_iter().flat_map(|it| it.keys).map(|key| key.watched)
     }
 
-    pub fn socket_count(&self) -> usize {
+    pub(crate) fn socket_count(&self) -> usize {
         self.running + self.idle.len()
     }
 
-    pub fn close_idle(&mut self, now_ns: u64) {
+    pub(crate) fn close_idle(&mut self, now_ns: u64) {
         self.idle.retain(|(close_at_ns, ..)| *close_at_ns > now_ns);
     }
 }

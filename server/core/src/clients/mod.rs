@@ -6,14 +6,14 @@
 //! - `reserve`: connections beyond `maxclients`, for administrators.
 
 pub mod blocking;
-pub mod forwards;
-pub mod listings;
-pub mod migrations;
-pub mod read_ahead;
+pub(crate) mod forwards;
+pub(crate) mod listings;
+pub(crate) mod migrations;
+pub(crate) mod read_ahead;
 pub(crate) mod reserve;
 pub mod table;
 pub mod unread;
-pub mod waiting_room;
+pub(crate) mod waiting_room;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -233,7 +233,7 @@ impl Clients {
 
 /// Updates the statistics and idle time of a client that has sent `bytes` bytes.
 #[inline]
-pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: usize) {
+pub(crate) fn note_received(context: &mut Context, connection: &mut Connection, bytes: usize) {
     context.counters.add(Counter::BytesIn, bytes as u64);
     context.counters.add(Counter::Receives, 1);
     connection.bytes_in += bytes as u64;
@@ -256,7 +256,11 @@ pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: 
 /// Records a send to a client. Returns whether the core needs a completion event, because more
 /// output or work is pending.
 #[inline]
-pub fn note_sending(context: &mut Context, connection: &mut Connection, bytes: usize) -> bool {
+pub(crate) fn note_sending(
+    context: &mut Context,
+    connection: &mut Connection,
+    bytes: usize,
+) -> bool {
     connection.bytes_out += bytes as u64;
     connection.taken_ns = context.now.mono_ns;
     context.counters.add(Counter::BytesOut, bytes as u64);

@@ -121,7 +121,7 @@ impl ReadAhead {
     }
 
     /// The precomputed shard and hash of the command's first argument.
-    pub fn key_place(&self, index: usize) -> Option<KeyPlace> {
+    pub(crate) fn key_place(&self, index: usize) -> Option<KeyPlace> {
         self.commands[index].key_location
     }
 
@@ -151,7 +151,7 @@ impl ReadAhead {
     }
 
     /// The offset of the command at `index`. Commands that do not run are parsed again from there.
-    pub fn start_of(&self, index: usize) -> usize {
+    pub(crate) fn start_of(&self, index: usize) -> usize {
         self.commands[index].start
     }
 }

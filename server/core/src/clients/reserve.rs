@@ -14,7 +14,7 @@ use crate::connection::waiting::Waiting;
 use crate::context::Context;
 use crate::metrics::counters::Counter;
 
-pub const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 
 /// For each core. `quoring-ctl` uses at most two at once.
 const RESERVED_MAX: usize = 4;
@@ -23,7 +23,7 @@ const IDLE_NS_MAX: u64 = 1_000_000_000;
 const TURN_NS: u64 = 2_000_000_000;
 
 #[cold]
-pub fn refuse(context: &mut Context, connection: &mut Connection) {
+pub(crate) fn refuse(context: &mut Context, connection: &mut Connection) {
     context.counters.add(Counter::ConnectionsRefused, 1);
     connection.behind_tunnel(|connection| {
         connection.reply(|reply| reply.error(TOO_MANY_CLIENTS));

@@ -82,10 +82,6 @@ impl Connections {
         self.insert(Connection { noted_bytes: 0, noted_answers: 0, ..connection });
     }
 
-    pub fn tunnelled(&self) -> usize {
-        self.tunnelled
-    }
-
     pub(crate) fn tunnelled_to_node(&self) -> usize {
         self.node_counts.tunnelled.load(Ordering::Relaxed)
     }
@@ -100,7 +96,7 @@ impl Connections {
     }
 
     /// Whether few enough replies are awaited from other cores for a client to pipeline deeper.
-    pub fn has_room_for_pipelines(&self) -> bool {
+    pub(crate) fn has_room_for_pipelines(&self) -> bool {
         self.unsized_replies < DEEP_ANSWERS_MAX
     }
 
@@ -167,7 +163,7 @@ impl Connections {
     }
 
     /// Handles another core's reply to a closed connection.
-    pub fn on_late_answer(&mut self, id: ConnId) {
+    pub(crate) fn on_late_answer(&mut self, id: ConnId) {
         if let Some(pending) = self.closed_in_flight.get_mut(&id) {
             *pending -= 1;
             if *pending == 0 {
@@ -178,7 +174,7 @@ impl Connections {
     }
 
     /// Stops waiting for replies to closed connections.
-    pub fn forget_departed(&mut self) {
+    pub(crate) fn forget_departed(&mut self) {
         self.closed_in_flight.clear();
         self.publish_count();
     }

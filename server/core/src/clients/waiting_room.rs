@@ -28,7 +28,7 @@ use crate::mesh::routing::trip::Claim;
 use crate::mesh::routing::trip::Gather;
 
 /// Work queued for a local shard that is lent to another core.
-pub enum QueuedWork {
+pub(crate) enum QueuedWork {
     /// A client of this core; its command is in its connection.
     Client(ConnId),
     /// A client of another core.
@@ -56,13 +56,13 @@ pub enum QueuedWork {
 }
 
 impl QueuedWork {
-    pub fn forwarded(from: u16, head: ForwardedHead, args: Args<'_>) -> QueuedWork {
+    pub(crate) fn forwarded(from: u16, head: ForwardedHead, args: Args<'_>) -> QueuedWork {
         QueuedWork::Forwarded { from, head, command: OwnedArgs::copy_of(args) }
     }
 }
 
 /// An item of the ready queue.
-pub enum ReadyWork {
+pub(crate) enum ReadyWork {
     /// A client whose reason to wait may be gone.
     Client(ConnId),
     /// The queue of a shard that has returned.
@@ -72,7 +72,7 @@ pub enum ReadyWork {
 }
 
 #[derive(Default)]
-pub struct WaitingRoom {
+pub(crate) struct WaitingRoom {
     /// Blocked moves that keep their destination in memory.
     pub(super) pinning_tickets: std::collections::BTreeSet<u64>,
     /// Clients that wait for a key or for nodes, by ticket.
@@ -103,7 +103,7 @@ pub struct WaitingRoom {
 }
 
 impl WaitingRoom {
-    pub fn new(shard_count: usize) -> WaitingRoom {
+    pub(crate) fn new(shard_count: usize) -> WaitingRoom {
         let by_shard = (0..shard_count).map(|_| VecDeque::new()).collect();
         WaitingRoom { shard_queues: by_shard, ..WaitingRoom::default() }
     }
@@ -116,7 +116,7 @@ impl WaitingRoom {
     }
 
     /// Suspends a client. `reason` determines the event that wakes it.
-    pub fn enter(&mut self, connection: &mut Connection, reason: Waiting) {
+    pub(crate) fn enter(&mut self, connection: &mut Connection, reason: Waiting) {
         let conn = connection.id;
         match &reason {
             Waiting::Shard { shard, .. } => self.park(*shard, QueuedWork::Client(conn)),
@@ -148,7 +148,7 @@ impl WaitingRoom {
     }
 
     /// Ends a client's wait. Its entry in a shard's queue stays, and is skipped later.
-    pub fn leave(&mut self, connection: &mut Connection) -> Waiting {
+    pub(crate) fn leave(&mut self, connection: &mut Connection) -> Waiting {
         let reason = std::mem::take(&mut connection.waiting);
         match &reason {
             Waiting::Key(BlockedCommand { ticket, deadline_ns, .. })
@@ -168,27 +168,27 @@ impl WaitingRoom {
     }
 
     /// Rechecks the client's wait condition at the end of the turn.
-    pub fn poll(&mut self, connection: &mut Connection) {
+    pub(crate) fn poll(&mut self, connection: &mut Connection) {
         if !std::mem::replace(&mut connection.polled, true) {
             self.polled.push(connection.id);
         }
     }
 
-    pub fn park(&mut self, shard: u16, work: QueuedWork) {
+    pub(crate) fn park(&mut self, shard: u16, work: QueuedWork) {
         self.line(shard).push_back(work);
     }
 
     /// The work queued for a shard.
-    pub fn line(&mut self, shard: u16) -> &mut VecDeque<QueuedWork> {
+    pub(crate) fn line(&mut self, shard: u16) -> &mut VecDeque<QueuedWork> {
         &mut self.shard_queues[usize::from(shard)]
     }
 
     /// Whether work is queued for a shard. Later work must queue after it.
-    pub fn has_line(&self, shard: u16) -> bool {
+    pub(crate) fn has_line(&self, shard: u16) -> bool {
         !self.shard_queues[usize::from(shard)].is_empty()
     }
 
-    pub fn has_claim(&self, shard: u16) -> bool {
+    pub(crate) fn has_claim(&self, shard: u16) -> bool {
         self.claims.iter().any(|(claimed_shard, _)| *claimed_shard == shard)
             || self.shard_queues[usize::from(shard)]
                 .iter()
@@ -196,14 +196,14 @@ impl WaitingRoom {
     }
 
     /// Whether a claim or delegated operation is queued. Neither may wait for a long script.
-    pub fn has_gathering(&self, shard: u16) -> bool {
+    pub(crate) fn has_gathering(&self, shard: u16) -> bool {
         self.shard_queues[usize::from(shard)]
             .iter()
             .any(|it| matches!(it, QueuedWork::Claim(_) | QueuedWork::Delegated(_)))
     }
 
     /// Moves clients whose shards a long script holds to `for_script`, and the others back.
-    pub fn set_aside(&mut self, is_occupied: impl Fn(&[u16]) -> bool) {
+    pub(crate) fn set_aside(&mut self, is_occupied: impl Fn(&[u16]) -> bool) {
         self.for_trip.extend(self.for_script.extract_if(.., |(_, needed)| !is_occupied(needed)));
         self.for_trip.retain(|client| {
             self.for_script.extend(is_occupied(&client.1).then(|| client.clone()));
@@ -212,7 +212,7 @@ impl WaitingRoom {
     }
 
     /// Whether any work waits for a shard, or is ready to resume.
-    pub fn awaits_shards(&self) -> bool {
+    pub(crate) fn awaits_shards(&self) -> bool {
         self.has_woken()
             || !self.unrouted.is_empty()
             || !self.claims.is_empty()
@@ -222,27 +222,27 @@ impl WaitingRoom {
     }
 
     /// The blocked client that has this ticket.
-    pub fn holder_of(&self, ticket: u64) -> Option<ConnId> {
+    pub(crate) fn holder_of(&self, ticket: u64) -> Option<ConnId> {
         self.tickets.get(&ticket).copied()
     }
 
     /// Clients that INFO calls blocked.
-    pub fn blocked_count(&self) -> usize {
+    pub(crate) fn blocked_count(&self) -> usize {
         self.tickets.len() + self.paused.len()
     }
 
-    pub fn deadline_count(&self) -> usize {
+    pub(crate) fn deadline_count(&self) -> usize {
         self.deadlines.len()
     }
 
-    pub fn next_deadline_ns(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ns(&self) -> Option<u64> {
         let login = self.delayed_logins.first_key_value().map(|(key, _)| key);
         self.deadlines.first().into_iter().chain(login).map(|(at_ns, _)| *at_ns).min()
     }
 
     /// Wakes logins whose delay is over. Only a few a turn: each may check a signature.
     #[inline]
-    pub fn wake_logins(&mut self, now_ns: u64) {
+    pub(crate) fn wake_logins(&mut self, now_ns: u64) {
         for _ in 0..TOKEN_CHECKS_PER_TURN_MAX {
             let due = self.delayed_logins.first_entry().filter(|it| it.key().0 <= now_ns);
             let Some(first) = due else { break };
@@ -251,26 +251,26 @@ impl WaitingRoom {
     }
 
     /// Takes the next ticket that has timed out.
-    pub fn take_overdue(&mut self, now_ns: u64) -> Option<u64> {
+    pub(crate) fn take_overdue(&mut self, now_ns: u64) -> Option<u64> {
         self.deadlines.first().filter(|(at_ns, _)| *at_ns <= now_ns)?;
         self.deadlines.pop_first().map(|(_, ticket)| ticket)
     }
 
     /// Postpones a ticket's timeout.
-    pub fn defer(&mut self, ticket: u64, until_ns: u64) {
+    pub(crate) fn defer(&mut self, ticket: u64, until_ns: u64) {
         self.deadlines.insert((until_ns, ticket));
     }
 
-    pub fn wake(&mut self, conn: ConnId) {
+    pub(crate) fn wake(&mut self, conn: ConnId) {
         self.ready.push_back(ReadyWork::Client(conn));
     }
 
-    pub fn wake_paused(&mut self) {
+    pub(crate) fn wake_paused(&mut self) {
         self.ready.extend(self.paused.drain(..).map(ReadyWork::Client));
     }
 
     /// Wakes work that waits for a shard's leader, after a leader change or periodically.
-    pub fn wake_for_leads(&mut self) {
+    pub(crate) fn wake_for_leads(&mut self) {
         // A client that was woken for another reason and waits again is listed twice.
         self.awaiting_leader.sort_unstable_by_key(|conn| (conn.index, conn.generation));
         self.awaiting_leader.dedup();
@@ -279,7 +279,7 @@ impl WaitingRoom {
     }
 
     #[inline]
-    pub fn wake_polled(&mut self, connections: &mut Connections) {
+    pub(crate) fn wake_polled(&mut self, connections: &mut Connections) {
         for conn in self.polled.drain(..) {
             if let Some(connection) = connections.get_mut(conn) {
                 connection.polled = false;
@@ -289,20 +289,20 @@ impl WaitingRoom {
     }
 
     /// Schedules the work queued for a shard.
-    pub fn wake_line(&mut self, shard: u16) {
+    pub(crate) fn wake_line(&mut self, shard: u16) {
         if self.has_line(shard) {
             self.ready.push_back(ReadyWork::Line(shard));
         }
     }
 
     /// A returned trip runs first, since other work may wait for the shards that it holds.
-    pub fn wake_trip(&mut self, gather: Box<Gather>) {
+    pub(crate) fn wake_trip(&mut self, gather: Box<Gather>) {
         self.ready.push_front(ReadyWork::Trip(gather));
     }
 
     /// Queues each shard in `among` that has data for a blocked client.
     #[inline(always)]
-    pub fn wake_keys(&mut self, shards: &Shards, among: &[u16]) {
+    pub(crate) fn wake_keys(&mut self, shards: &Shards, among: &[u16]) {
         for &shard in among {
             if shards
                 .get(usize::from(shard))
@@ -320,29 +320,29 @@ impl WaitingRoom {
         }
     }
 
-    pub fn defer_keys(&mut self, shard: u16) {
+    pub(crate) fn defer_keys(&mut self, shard: u16) {
         add_shard(&mut self.deferred_shards, shard);
     }
 
-    pub fn has_deferred_keys(&self) -> bool {
+    pub(crate) fn has_deferred_keys(&self) -> bool {
         !self.deferred_shards.is_empty()
     }
 
-    pub fn wake_deferred_keys(&mut self, shards: &Shards) {
+    pub(crate) fn wake_deferred_keys(&mut self, shards: &Shards) {
         let deferred = std::mem::take(&mut self.deferred_shards);
         self.wake_keys(shards, &deferred);
     }
 
     #[inline]
-    pub fn has_woken(&self) -> bool {
+    pub(crate) fn has_woken(&self) -> bool {
         self.ready_shards.len() | self.ready.len() != 0
     }
 
-    pub fn next_woken_keys(&mut self) -> Option<u16> {
+    pub(crate) fn next_woken_keys(&mut self) -> Option<u16> {
         self.ready_shards.pop_front()
     }
 
-    pub fn next_woken(&mut self) -> Option<ReadyWork> {
+    pub(crate) fn next_woken(&mut self) -> Option<ReadyWork> {
         self.ready.pop_front()
     }
 }

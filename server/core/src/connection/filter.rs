@@ -259,12 +259,20 @@ impl ClientFilter {
             && self.conditions.iter().all(|(it, expected)| it.matches(connection, now) == *expected)
     }
 
-    pub fn of_list(users: &Users, caller_id: u64, args: Args<'_>) -> Result<ClientFilter, String> {
+    pub(crate) fn of_list(
+        users: &Users,
+        caller_id: u64,
+        args: Args<'_>,
+    ) -> Result<ClientFilter, String> {
         ClientFilter::parse(users, caller_id, args, false)
     }
 
     /// Parses the options of CLIENT KILL. The caller is skipped unless SKIPME is `no`.
-    pub fn of_kill(users: &Users, caller_id: u64, args: Args<'_>) -> Result<ClientFilter, String> {
+    pub(crate) fn of_kill(
+        users: &Users,
+        caller_id: u64,
+        args: Args<'_>,
+    ) -> Result<ClientFilter, String> {
         ClientFilter::parse(users, caller_id, args, true)
     }
 
@@ -352,6 +360,6 @@ fn require_user(users: &Users, name: &[u8]) -> Result<Vec<u8>, String> {
     users.get(name).map(|user| user.name.clone()).ok_or_else(unknown)
 }
 
-pub fn parse_address(text: &[u8]) -> Option<SocketAddr> {
+pub(crate) fn parse_address(text: &[u8]) -> Option<SocketAddr> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }

@@ -63,21 +63,21 @@ impl ObserverState {
         self.listener.as_ref()?.tracking.as_ref()
     }
 
-    pub fn monitors(&self) -> bool {
+    pub(crate) fn monitors(&self) -> bool {
         self.listener.as_ref().is_some_and(|listener| listener.monitors)
     }
 
     /// Whether the client would miss events after a leader change.
-    pub fn is_bound_to_leader(&self) -> bool {
+    pub(crate) fn is_bound_to_leader(&self) -> bool {
         self.listener.is_some() || self.is_target || self.awaits_target
     }
 
     /// As CLIENT GETREDIR answers.
-    pub fn redirect_id(&self) -> i64 {
+    pub(crate) fn redirect_id(&self) -> i64 {
         self.tracking().map_or(-1, |tracking| tracking.redirect.map_or(0, |(id, _)| id as i64))
     }
 
-    pub fn set_caching(&mut self, is_given: bool) {
+    pub(crate) fn set_caching(&mut self, is_given: bool) {
         self.is_caching_given = is_given;
         self.tracks_reads = match self.tracking().map(|tracking| tracking.mode) {
             Some(Mode::Default) => true,
@@ -93,6 +93,6 @@ pub fn client_at(core: u16, ConnId { index, generation }: ConnId) -> Client {
     Client { core, index, generation }
 }
 
-pub fn conn_of(Client { index, generation, .. }: Client) -> ConnId {
+pub(crate) fn conn_of(Client { index, generation, .. }: Client) -> ConnId {
     ConnId { index, generation }
 }

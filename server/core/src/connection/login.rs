@@ -44,7 +44,7 @@ impl Login {
         self.is_limited
     }
 
-    pub fn set_user(&mut self, user: &Arc<User>) {
+    pub(crate) fn set_user(&mut self, user: &Arc<User>) {
         self.user = Arc::clone(user);
         self.is_limited = user.is_limited() || self.is_barred;
     }

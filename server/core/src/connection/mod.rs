@@ -8,12 +8,12 @@ pub mod listener;
 pub mod login;
 pub(crate) mod order;
 pub mod pieces;
-pub mod publication;
+pub(crate) mod publication;
 pub mod query;
 pub mod replies;
 mod reply_check;
 pub(crate) mod session;
-pub mod subscriptions;
+pub(crate) mod subscriptions;
 pub mod timeout;
 mod transaction;
 pub mod tunnel;
@@ -39,7 +39,8 @@ use replication::group::NodeId;
 use replies::Replies;
 use reply_check::ReplyCheck;
 use subscriptions::{Kind, Subscriptions};
-pub use transaction::{CostClass, Transaction};
+pub(crate) use transaction::CostClass;
+pub use transaction::Transaction;
 use tunnel::{Tunnel, TunnelWait};
 use waiting::Waiting;
 use watched::Watched;
@@ -258,27 +259,27 @@ impl Connection {
     }
 
     /// The database of its next command, which may follow a SELECT in its transaction.
-    pub fn queued_db(&self) -> u16 {
+    pub(crate) fn queued_db(&self) -> u16 {
         self.transaction.as_ref().and_then(|transaction| transaction.db).unwrap_or(self.db)
     }
 
     /// Whether this is a client proxied by another node.
-    pub fn is_tunnelled(&self) -> bool {
+    pub(crate) fn is_tunnelled(&self) -> bool {
         self.speaker.is_some()
     }
 
     /// Whether the client connected directly to this core's own port.
-    pub fn is_at_core_port(&self) -> bool {
+    pub(crate) fn is_at_core_port(&self) -> bool {
         self.scope.is_some() && !self.is_tunnelled()
     }
 
     /// Whether the next command may run now.
-    pub fn may_run(&self) -> bool {
+    pub(crate) fn may_run(&self) -> bool {
         matches!(self.waiting, Waiting::Nothing) && !self.closing && self.pieces.is_none()
     }
 
     /// Whether its next commands wait until it has read some of their replies.
-    pub fn must_read(&self) -> bool {
+    pub(crate) fn must_read(&self) -> bool {
         self.replies.unsent_bytes() > UNSENT_REPLY_BYTES_MAX && !self.replies.allows_backlog
     }
 
@@ -297,7 +298,7 @@ impl Connection {
     }
 
     /// Whether the client is blocked on another client or node.
-    pub fn waits_for_others(&self) -> bool {
+    pub(crate) fn waits_for_others(&self) -> bool {
         matches!(self.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. })
             || self.blocks_upstream()
     }
@@ -314,7 +315,7 @@ impl Connection {
     }
 
     /// Whether more replies are due from shards, independently of any client's action.
-    pub fn awaits_shards(&self) -> bool {
+    pub(crate) fn awaits_shards(&self) -> bool {
         match self.replies.has_held() {
             true => self.replies.awaits_answer_soon() || self.replies.awaits_exec(),
             false => matches!(
@@ -350,36 +351,36 @@ impl Connection {
     }
 
     /// Reserves a reply slot, which stays empty if replies are turned off.
-    pub fn expect_answer(&mut self, ticket: u64, soon: bool) {
+    pub(crate) fn expect_answer(&mut self, ticket: u64, soon: bool) {
         let silent = self.is_silent();
         self.replies.expect_answer(ticket, soon, silent);
     }
 
     /// Reserves a reply slot for a forwarded command. `brief`: the reply is a status or a number.
-    pub fn expect_forwarded(&mut self, ticket: u64, brief: bool, bytes: usize) {
+    pub(crate) fn expect_forwarded(&mut self, ticket: u64, brief: bool, bytes: usize) {
         let silent = self.is_silent();
         self.replies.expect_forwarded(ticket, silent, brief, bytes);
     }
 
     /// Whether a reply, or a command without one, waits for an entry of `shard` after `released`.
-    pub fn rests_on(&self, shard: u16, released: u64) -> bool {
+    pub(crate) fn rests_on(&self, shard: u16, released: u64) -> bool {
         let silent_fences = self.unreleased.iter().copied();
         silent_fences
             .chain(self.replies.fences())
             .any(|(fence_shard, index)| fence_shard == shard && index > released)
     }
 
-    pub fn is_subscribed(&self) -> bool {
+    pub(crate) fn is_subscribed(&self) -> bool {
         self.subscribed_upstream || self.subscriptions.is_some()
     }
 
     /// On a follower: whether the client uses CLIENT TRACKING or MONITOR at the leader.
-    pub fn listens_upstream(&self) -> bool {
+    pub(crate) fn listens_upstream(&self) -> bool {
         self.tunnel.as_ref().is_some_and(|tunnel| tunnel.observer.any())
     }
 
     /// On a follower: whether the leader sends this client pushes as well as replies.
-    pub fn hears_upstream(&self) -> bool {
+    pub(crate) fn hears_upstream(&self) -> bool {
         self.subscribed_upstream || self.listens_upstream()
     }
 
@@ -396,27 +397,27 @@ impl Connection {
     }
 
     /// Whether it has sent MONITOR, here or to the leader.
-    pub fn monitors(&self) -> bool {
+    pub(crate) fn monitors(&self) -> bool {
         self.listening.monitors() || self.tunnel.as_ref().is_some_and(|it| it.observer.monitors)
     }
 
     /// The number of local subscriptions. Those made through a tunnel are counted by the leader.
-    pub fn subscription_count(&self, kind: Kind) -> usize {
+    pub(crate) fn subscription_count(&self, kind: Kind) -> usize {
         self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.count(kind))
     }
 
     /// Whether any proxied command is queued or in flight.
-    pub fn is_tunnel_busy(&self) -> bool {
+    pub(crate) fn is_tunnel_busy(&self) -> bool {
         self.tunnel.as_ref().is_some_and(|tunnel| !tunnel.queue.is_empty())
     }
 
     /// Whether the client has a blocking command at the leader.
-    pub fn blocks_upstream(&self) -> bool {
+    pub(crate) fn blocks_upstream(&self) -> bool {
         self.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.has_blocking())
     }
 
     /// Whether the current commands are replayed from the proxy queue, not read from the client.
-    pub fn replays_own(&self) -> bool {
+    pub(crate) fn replays_own(&self) -> bool {
         !self.replays.is_empty()
     }
 
@@ -442,7 +443,7 @@ impl Connection {
     }
 
     /// Size of the buffered input and queued transactions, for limits and CLIENT LIST.
-    pub fn query_bytes(&self) -> usize {
+    pub(crate) fn query_bytes(&self) -> usize {
         let queued: usize = self.open_transactions().map(|open| open.bytes).sum();
         self.query.received_bytes() + queued
     }
@@ -472,11 +473,11 @@ impl Connection {
         }
     }
 
-    pub fn reply_ok(&mut self) {
+    pub(crate) fn reply_ok(&mut self) {
         self.reply(|reply| reply.ok());
     }
 
-    pub fn reply_result(&mut self, result: Result<(), String>) {
+    pub(crate) fn reply_result(&mut self, result: Result<(), String>) {
         self.reply(|reply| match &result {
             Ok(()) => reply.ok(),
             Err(text) => reply.error(text),
@@ -492,7 +493,7 @@ impl Connection {
     }
 
     /// Runs `action` now, and orders its reply after those that the leader still owes.
-    pub fn behind_tunnel(&mut self, action: impl FnOnce(&mut Connection)) {
+    pub(crate) fn behind_tunnel(&mut self, action: impl FnOnce(&mut Connection)) {
         let start = self.is_tunnel_busy().then(|| self.replies.begin().1);
         action(self);
         let output = start.map(|start| self.replies.take_from(start));
@@ -502,7 +503,7 @@ impl Connection {
     }
 
     /// Whether the client waits for its tunnel and can now continue.
-    pub fn is_tunnel_ready(&self) -> bool {
+    pub(crate) fn is_tunnel_ready(&self) -> bool {
         let Waiting::Tunnel { until, .. } = self.waiting else { return false };
         match (until, &self.tunnel) {
             (TunnelWait::Local, _) => !self.replies.has_held(),
@@ -517,7 +518,7 @@ impl Connection {
     }
 
     /// Whether an earlier command still awaits release. `released` is indexed by shard.
-    pub fn has_unreleased(&mut self, released: &[u64]) -> bool {
+    pub(crate) fn has_unreleased(&mut self, released: &[u64]) -> bool {
         let released = |shard: u16| released[usize::from(shard)];
         self.replies.open(released);
         self.unreleased.retain(|(shard, index)| released(*shard) < *index);
@@ -565,7 +566,7 @@ impl Connection {
     }
 
     #[inline]
-    pub fn is_at_replica_port(&self, config: &Config) -> bool {
+    pub(crate) fn is_at_replica_port(&self, config: &Config) -> bool {
         config.discovery.replica_port_offset != 0
             && config.replica_ports().any(|port| port == self.local.port())
     }

@@ -53,7 +53,7 @@ pub(crate) enum Seen {
 impl Order {
     /// Records an error that a follower has given to a command.
     #[cold]
-    pub fn record_error(&mut self, text: &[u8]) {
+    pub(crate) fn record_error(&mut self, text: &[u8]) {
         const RETRIED_CODES: [&[u8]; 4] =
             [b"CLUSTERDOWN ", b"LOADING ", b"MASTERDOWN ", b"TRYAGAIN "];
         if RETRIED_CODES.iter().any(|code| text.starts_with(code)) {
@@ -63,7 +63,7 @@ impl Order {
 
     /// Records a write that follows all earlier commands, and cannot survive without their writes.
     #[inline]
-    pub fn record_write(&mut self, shards: &[u16]) {
+    pub(crate) fn record_write(&mut self, shards: &[u16]) {
         if !shards.is_empty() {
             if self.proof == Proof::AfterNextWrite {
                 self.proof = Proof::Replies;
@@ -77,7 +77,7 @@ impl Order {
 
 impl Seen {
     /// The result of a further read of the follower's own shards.
-    pub fn with(self, only_shard: Option<u16>) -> Seen {
+    pub(crate) fn with(self, only_shard: Option<u16>) -> Seen {
         match only_shard.map(Seen::Shard) {
             Some(shard) if self == Seen::Nothing || self == shard => shard,
             _ => Seen::SeveralShards,

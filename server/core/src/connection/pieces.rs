@@ -21,7 +21,7 @@ pub struct SplitCommand {
 
 impl Connection {
     /// Defers all but the first `names_max` names. Returns the shortened command.
-    pub fn first_piece<'a>(
+    pub(crate) fn first_piece<'a>(
         &mut self,
         (spec, epoch): (&'static CommandSpec, u32),
         args: Args<'a>,
@@ -36,19 +36,26 @@ impl Connection {
     }
 
     /// Schedules another run of an unfinished command without arguments, such as UNSUBSCRIBE.
-    pub fn repeat_piece(&mut self, (spec, epoch): (&'static CommandSpec, u32), args: Args<'_>) {
+    pub(crate) fn repeat_piece(
+        &mut self,
+        (spec, epoch): (&'static CommandSpec, u32),
+        args: Args<'_>,
+    ) {
         let command = OwnedArgs::copy_of(args);
         self.pieces = Some(Box::new(SplitCommand { spec, period: epoch, command, next_arg: 1 }));
     }
 
     /// Whether a piece can run.
     #[inline]
-    pub fn has_piece(&self) -> bool {
+    pub(crate) fn has_piece(&self) -> bool {
         self.pieces.is_some() && matches!(self.waiting, Waiting::Nothing) && !self.closing
     }
 
     /// The next piece as a command of its own. After the last one `pieces` is empty.
-    pub fn take_piece(&mut self, names_max: usize) -> Option<(&'static CommandSpec, OwnedArgs)> {
+    pub(crate) fn take_piece(
+        &mut self,
+        names_max: usize,
+    ) -> Option<(&'static CommandSpec, OwnedArgs)> {
         let mut pieces = self.pieces.take()?;
         let args = pieces.command.as_args();
         let names = args.iter_from(pieces.next_arg).take(names_max);

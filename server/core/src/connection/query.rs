@@ -27,7 +27,7 @@ impl QueryBuffer {
     }
 
     /// The length, including a buffer lent to the runtime.
-    pub fn received_bytes(&self) -> usize {
+    pub(crate) fn received_bytes(&self) -> usize {
         self.len() + self.lent.0
     }
 
@@ -58,21 +58,21 @@ impl QueryBuffer {
     }
 
     /// Lends the buffer, with room for more of a command of `wanted` bytes.
-    pub fn lend(&mut self, wanted: usize) -> Vec<u8> {
+    pub(crate) fn lend(&mut self, wanted: usize) -> Vec<u8> {
         self.reserve(1, wanted);
         self.lent = (self.bytes.len(), self.bytes.capacity());
         std::mem::take(&mut self.bytes)
     }
 
     /// Takes back the lent buffer. Bytes added meanwhile stay in front of it.
-    pub fn take_back(&mut self, buffer: Vec<u8>) {
+    pub(crate) fn take_back(&mut self, buffer: Vec<u8>) {
         self.lent = (0, 0);
         if self.is_empty() { *self = buffer.into() } else { self.push(&buffer, 0) }
     }
 
     /// Passes the input to `run` as a shared block, parts of which it may retain. `run` returns the
     /// number of bytes consumed.
-    pub fn run_shared(&mut self, run: impl FnOnce(&SharedBytes) -> usize) {
+    pub(crate) fn run_shared(&mut self, run: impl FnOnce(&SharedBytes) -> usize) {
         let (start, end) = (std::mem::take(&mut self.consumed), self.bytes.len());
         let shared = SharedBytes::from(std::mem::take(&mut self.bytes)).slice(start..end);
         let count = run(&shared);

@@ -18,7 +18,7 @@ pub(crate) mod kept;
 mod shared;
 mod unsent;
 
-pub use shared::take_long_body;
+pub(crate) use shared::take_long_body;
 
 /// Why replies do not leave yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,7 +164,7 @@ impl Replies {
     /// Adds a hold to the reply begun at `start`. Returns its new offset, for further holds.
     #[must_use]
     #[inline(always)]
-    pub fn hold_from(&mut self, start: usize, hold: Hold) -> usize {
+    pub(crate) fn hold_from(&mut self, start: usize, hold: Hold) -> usize {
         if self.held.back().is_some_and(|held| held.hold == hold) {
             return start;
         }
@@ -179,14 +179,14 @@ impl Replies {
     }
 
     /// Begins a part that may have several replies and answer slots, as a transaction has.
-    pub fn begin_part(&mut self) -> Part {
+    pub(crate) fn begin_part(&mut self) -> Part {
         self.push_segment(Hold::Open, self.held_buffer.len());
         Part(self.popped_segments + self.held.len() as u64 - 1)
     }
 
     /// Adds these holds to all replies of a part, which must have begun in this event loop
     /// iteration.
-    pub fn hold_part(&mut self, part: Part, holds: &[Hold]) {
+    pub(crate) fn hold_part(&mut self, part: Part, holds: &[Hold]) {
         let index = (part.0 - self.popped_segments) as usize;
         let is_single_segment = index + 1 == self.held.len() && !self.held[index].is_answer_slot();
         if index > 0
@@ -211,7 +211,7 @@ impl Replies {
     }
 
     /// Takes back what was written of a part: CLIENT REPLY OFF and SKIP.
-    pub fn discard_part(&mut self, part: Part) {
+    pub(crate) fn discard_part(&mut self, part: Part) {
         let index = (part.0 - self.popped_segments) as usize;
         let start = self.start_of(index);
         self.held.iter_mut().skip(index).for_each(|held| held.end = start);
@@ -240,7 +240,7 @@ impl Replies {
 
     /// Reserves a slot for the answer with this ticket. For `soon`, see [`Hold::Answer`]. A
     /// `silent` slot preserves the order but stays empty.
-    pub fn expect_answer(&mut self, ticket: u64, soon: bool, silent: bool) {
+    pub(crate) fn expect_answer(&mut self, ticket: u64, soon: bool, silent: bool) {
         self.pending_slots += 1;
         self.push_segment(Hold::Answer { ticket, soon }, self.held_buffer.len());
         if let Some(slot) = self.held.back_mut() {
@@ -249,7 +249,13 @@ impl Replies {
     }
 
     /// Reserves a slot for a command of `bytes` bytes that is forwarded to another core.
-    pub fn expect_forwarded(&mut self, ticket: u64, silent: bool, brief: bool, bytes: usize) {
+    pub(crate) fn expect_forwarded(
+        &mut self,
+        ticket: u64,
+        silent: bool,
+        brief: bool,
+        bytes: usize,
+    ) {
         self.expect_answer(ticket, true, silent);
         if let Some(slot) = self.held.back_mut() {
             slot.is_forwarded = true;
@@ -261,7 +267,7 @@ impl Replies {
     }
 
     /// Reserves one slot for the replies to several scattered commands.
-    pub fn expect_batch(&mut self, ticket: u64, commands: usize) {
+    pub(crate) fn expect_batch(&mut self, ticket: u64, commands: usize) {
         self.expect_answer(ticket, true, false);
         if let Some(slot) = self.held.back_mut() {
             slot.batch_replies = commands as u16;
@@ -269,7 +275,7 @@ impl Replies {
     }
 
     /// How many answers of other cores to forwarded commands are still to come.
-    pub fn awaited_of_cores(&self) -> usize {
+    pub(crate) fn awaited_of_cores(&self) -> usize {
         self.forwarded_slots
     }
 
@@ -282,11 +288,6 @@ impl Replies {
         if let Some(bytes) = bytes {
             self.record_pipeline_answer(bytes);
         }
-    }
-
-    /// How many answers of unknown size may be awaited at once, judging by earlier ones.
-    pub fn unsized_answers_max(&self) -> usize {
-        self.room_for_scattered(false)
     }
 
     /// The same for a scatter. With `may_grow`, a pipeline deepens as a forwarded one does.
@@ -302,13 +303,13 @@ impl Replies {
         self.record_answer_size(bytes);
     }
 
-    pub fn record_answer_size(&mut self, bytes: usize) {
+    pub(crate) fn record_answer_size(&mut self, bytes: usize) {
         let previous = self.answer_size_estimate.unwrap_or(FIRST_ANSWER_BYTES);
         self.answer_size_estimate = Some(bytes.max(previous - previous.saturating_sub(bytes) / 4));
     }
 
     /// Whether the forwarded commands, or their estimated answers, reach the unsent reply limit.
-    pub fn is_owed_plenty(&self) -> bool {
+    pub(crate) fn is_owed_plenty(&self) -> bool {
         if self.forwarded_slots == 0 {
             return false;
         }
@@ -361,14 +362,14 @@ impl Replies {
     }
 
     /// Resets the pipeline depth of an idle client, whose next replies may be larger.
-    pub fn end_pipeline(&mut self) {
+    pub(crate) fn end_pipeline(&mut self) {
         if self.forwarded_slots + self.scattered_unsized == 0 {
             self.pipeline_answers = 0;
         }
     }
 
     /// Completes a slot with no bytes, unblocking the replies after it.
-    pub fn open_answer(&mut self, ticket: u64) {
+    pub(crate) fn open_answer(&mut self, ticket: u64) {
         self.answer(ticket, Hold::Open, b"");
     }
 
@@ -440,41 +441,41 @@ impl Replies {
     }
 
     /// Whether the next reply depends only on the server's own work, not on a client.
-    pub fn awaits_answer_soon(&self) -> bool {
+    pub(crate) fn awaits_answer_soon(&self) -> bool {
         self.held.front().is_some_and(|held| matches!(held.hold, Hold::Answer { soon: true, .. }))
     }
 
     /// Whether the ready replies end inside a transaction. The client needs EXEC's reply anyway.
-    pub fn awaits_exec(&self) -> bool {
+    pub(crate) fn awaits_exec(&self) -> bool {
         self.ready.ends_with(b"+QUEUED\r\n")
             && self.held.front().is_some_and(|held| matches!(held.hold, Hold::Release { .. }))
     }
 
     /// Whether there is enough to be worth a send of its own.
-    pub fn is_ready_plenty(&self) -> bool {
+    pub(crate) fn is_ready_plenty(&self) -> bool {
         self.ready.len() >= FLUSH_THRESHOLD_BYTES || self.is_spliced()
     }
 
     /// Whether anything can be sent, without checking for newly released entries.
-    pub fn has_ready(&self) -> bool {
+    pub(crate) fn has_ready(&self) -> bool {
         let is_front_ready = self.held.front().is_some_and(|held| held.hold == Hold::Open);
         !self.ready.is_empty() || is_front_ready
     }
 
     /// The number of slots that await an answer.
-    pub fn expected_answers(&self) -> usize {
+    pub(crate) fn expected_answers(&self) -> usize {
         self.pending_slots
     }
 
     /// Answers of other cores that are to come, and may have any size.
-    pub fn unsized_answers(&self) -> usize {
+    pub(crate) fn unsized_answers(&self) -> usize {
         self.forwarded_slots - self.brief_slots
     }
 
     /// Whether so many answers are to come that the client's next commands wait. `may_grow`: the
     /// core has room for a deep pipeline.
     #[inline]
-    pub fn expects_many(&self, may_grow: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn expects_many(&self, may_grow: impl FnOnce() -> bool) -> bool {
         if self.pending_slots < EXPECTED_ANSWERS_MAX {
             return false;
         }
@@ -485,23 +486,23 @@ impl Replies {
     }
 
     /// The shard and index of each entry that a reply waits for.
-    pub fn fences(&self) -> impl Iterator<Item = (u16, u64)> {
+    pub(crate) fn fences(&self) -> impl Iterator<Item = (u16, u64)> {
         self.held.iter().filter_map(|held| match held.hold {
             Hold::Release { shard, index } => Some((shard, index)),
             Hold::Answer { .. } | Hold::Open => None,
         })
     }
 
-    pub fn has_held(&self) -> bool {
+    pub(crate) fn has_held(&self) -> bool {
         !self.held.is_empty()
     }
 
-    pub fn is_sending(&self) -> bool {
+    pub(crate) fn is_sending(&self) -> bool {
         self.sending_bytes > 0
     }
 
     /// Takes what can be sent now, if nothing is being sent.
-    pub fn take_ready(&mut self) -> Option<Vec<u8>> {
+    pub(crate) fn take_ready(&mut self) -> Option<Vec<u8>> {
         if self.is_spliced() { None } else { self.take_buffer() }
     }
 
@@ -514,7 +515,7 @@ impl Replies {
         Some(buffer)
     }
 
-    pub fn on_sent(&mut self, mut buffer: Vec<u8>) {
+    pub(crate) fn on_sent(&mut self, mut buffer: Vec<u8>) {
         self.sending_bytes = 0;
         if buffer.capacity() <= IDLE_BUFFER_BYTES_MAX {
             buffer.clear();
@@ -523,7 +524,7 @@ impl Replies {
     }
 
     /// Bytes that the client has not been sent: for the output buffer limits.
-    pub fn unsent_bytes(&self) -> usize {
+    pub(crate) fn unsent_bytes(&self) -> usize {
         let held = self.held_buffer.len() - self.held_consumed + self.early_bytes;
         self.ready.len() + held + self.shared_bytes + self.sending_bytes
     }
@@ -547,18 +548,18 @@ impl Replies {
     }
 
     /// Takes the reply that `begin` started, which nothing holds.
-    pub fn take_from(&mut self, start: usize) -> Vec<u8> {
+    pub(crate) fn take_from(&mut self, start: usize) -> Vec<u8> {
         self.last_buffer().split_off(start)
     }
 
     /// Like [`Self::take_from`], but appends to `out`.
-    pub fn move_from(&mut self, start: usize, out: &mut Vec<u8>) {
+    pub(crate) fn move_from(&mut self, start: usize, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.last_buffer()[start..]);
         self.discard_from(start);
     }
 
     /// Takes back the reply that `begin` started: CLIENT REPLY OFF and SKIP.
-    pub fn discard_from(&mut self, start: usize) {
+    pub(crate) fn discard_from(&mut self, start: usize) {
         self.last_buffer().truncate(start);
     }
 }

@@ -23,7 +23,7 @@ struct Balance {
 impl ReplyCheck {
     /// Records a command from the client.
     #[inline(always)]
-    pub fn on_command(&mut self, args: Args<'_>) {
+    pub(crate) fn on_command(&mut self, args: Args<'_>) {
         for balance in &mut self.0 {
             balance.owed_replies += 1;
             balance.is_irregular |= find_command(args)
@@ -33,12 +33,12 @@ impl ReplyCheck {
 
     /// Corrects the count for commands that bypass [`Self::on_command`], or pass it twice.
     #[inline(always)]
-    pub fn adjust(&mut self, commands: i64) {
+    pub(crate) fn adjust(&mut self, commands: i64) {
         self.0.iter_mut().for_each(|balance| balance.owed_replies += commands);
     }
 
     /// Checks bytes that are sent. `is_idle`: all commands have ended, and these are their last.
-    pub fn on_send<'a>(
+    pub(crate) fn on_send<'a>(
         &mut self,
         parts: impl IntoIterator<Item = &'a [u8]>,
         is_idle: bool,

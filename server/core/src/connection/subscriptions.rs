@@ -45,7 +45,7 @@ impl Subscriptions {
     }
 
     /// The count shown in confirmations: channels and patterns together, shard channels separately.
-    pub fn shown_count(&self, kind: Kind) -> usize {
+    pub(crate) fn shown_count(&self, kind: Kind) -> usize {
         match kind {
             Kind::Shard => self.count(Kind::Shard),
             Kind::Channel | Kind::Pattern => self.count(Kind::Channel) + self.count(Kind::Pattern),
@@ -66,7 +66,7 @@ fn entry_bytes(name: &Name) -> usize {
 }
 
 /// A channel or a pattern.
-pub type Name = Arc<[u8]>;
+pub(crate) type Name = Arc<[u8]>;
 
 /// What clients subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -52,7 +52,7 @@ impl BlockingTimeout {
 }
 
 /// Rewrites a command's timeout to the time left until `deadline_ns`.
-pub fn with_rest(command: OwnedArgs, deadline_ns: Option<u64>, now_ns: u64) -> OwnedArgs {
+pub(crate) fn with_rest(command: OwnedArgs, deadline_ns: Option<u64>, now_ns: u64) -> OwnedArgs {
     let args = command.as_args();
     let timeout = find_command(args).ok().and_then(|spec| BlockingTimeout::of(spec, args));
     let Some(timeout) = timeout.map(|timeout| BlockingTimeout { deadline_ns, ..timeout }) else {

@@ -151,7 +151,7 @@ impl Transaction {
 
     /// Whether running as a job (in slices, with rollback) preserves the order. A job defers most
     /// server commands to its end.
-    pub fn can_run_as_job(&self) -> bool {
+    pub(crate) fn can_run_as_job(&self) -> bool {
         use ServerCommand::{Eval, Publish, Select};
         let runs_in_order = |spec: &&CommandSpec| {
             matches!(spec.run, Run::Engine(_) | Run::Server(Eval | Publish | Select))

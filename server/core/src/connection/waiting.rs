@@ -53,22 +53,22 @@ pub enum Waiting {
 }
 
 impl Waiting {
-    pub fn for_release(args: Args<'_>) -> Waiting {
+    pub(crate) fn for_release(args: Args<'_>) -> Waiting {
         Waiting::Release { command: OwnedArgs::copy_of(args) }
     }
 
     /// This command waits for the tunnel.
-    pub fn for_tunnel(args: Args<'_>, until: TunnelWait) -> Waiting {
+    pub(crate) fn for_tunnel(args: Args<'_>, until: TunnelWait) -> Waiting {
         Waiting::Tunnel { command: Some(OwnedArgs::copy_of(args)), until }
     }
 
     /// The next command waits for the tunnel.
-    pub fn next_for_tunnel(until: TunnelWait) -> Waiting {
+    pub(crate) fn next_for_tunnel(until: TunnelWait) -> Waiting {
         Waiting::Tunnel { command: None, until }
     }
 
     /// A command that has not begun, and is admitted again after its wait.
-    pub fn postponed_command(&self) -> Option<&OwnedArgs> {
+    pub(crate) fn postponed_command(&self) -> Option<&OwnedArgs> {
         match self {
             Waiting::Pause { command }
             | Waiting::Login { command, .. }
@@ -146,7 +146,7 @@ pub struct NodeWait {
 
 impl NodeWait {
     /// Whether it waits for other nodes, which may never catch up.
-    pub fn is_for_others(&self) -> bool {
+    pub(crate) fn is_for_others(&self) -> bool {
         self.args.nodes > 0
     }
 }

@@ -29,18 +29,18 @@ pub(crate) struct Authors {
 
 impl Authors {
     #[inline]
-    pub fn push(&mut self, record: Record) {
+    pub(crate) fn push(&mut self, record: Record) {
         self.newer.push(record);
     }
 
     #[inline]
-    pub fn has_full_generation(&self) -> bool {
+    pub(crate) fn has_full_generation(&self) -> bool {
         self.newer.len() >= AUTHOR_RECORDS_MIN
     }
 
     /// `batches` are the numbers of the commit gate's unreleased batches, including the open one.
     #[inline(never)]
-    pub fn begin_generation(&mut self, now_ns: u64, (oldest_batch, open_batch): (u64, u64)) {
+    pub(crate) fn begin_generation(&mut self, now_ns: u64, (oldest_batch, open_batch): (u64, u64)) {
         let (end_ns, last_batch) = self.older_end;
         let is_released = oldest_batch > last_batch || oldest_batch == open_batch;
         if is_released || self.newer.len() >= AUTHOR_RECORDS_MAX {
@@ -52,7 +52,7 @@ impl Authors {
         }
     }
 
-    pub fn records(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
         self.older.iter().chain(&self.newer)
     }
 }

@@ -28,12 +28,12 @@ pub struct Budget {
 
 impl Budget {
     #[inline]
-    pub fn is_spent(&self) -> bool {
+    pub(crate) fn is_spent(&self) -> bool {
         self.commands_left == 0
     }
 
     /// Whether this turn may run more commands forwarded by other cores.
-    pub fn has_room_for_others(&self) -> bool {
+    pub(crate) fn has_room_for_others(&self) -> bool {
         self.forwarded_left > 0 && self.reply_bytes_left > 0
     }
 
@@ -47,23 +47,23 @@ impl Budget {
 
     /// Charges commands of this core's clients. `elapsed_ns` reads the clock, and is seldom called.
     #[inline]
-    pub fn spend_own(&mut self, commands: usize, elapsed_ns: impl FnOnce() -> u64) {
+    pub(crate) fn spend_own(&mut self, commands: usize, elapsed_ns: impl FnOnce() -> u64) {
         spend(&mut self.commands_left, &mut self.commands_since_clock, commands, elapsed_ns);
     }
 
     /// As [`Budget::spend_own`] for commands of other cores.
     #[inline]
-    pub fn spend_forwarded(&mut self, commands: usize, elapsed_ns: impl FnOnce() -> u64) {
+    pub(crate) fn spend_forwarded(&mut self, commands: usize, elapsed_ns: impl FnOnce() -> u64) {
         spend(&mut self.forwarded_left, &mut self.forwarded_since_clock, commands, elapsed_ns);
     }
 
     /// Charges the bytes of a reply to a forwarded command.
-    pub fn spend_answer(&mut self, bytes: usize) {
+    pub(crate) fn spend_answer(&mut self, bytes: usize) {
         self.reply_bytes_left = self.reply_bytes_left.saturating_sub(bytes);
     }
 
     /// Charges both budgets for work that took as long as `commands` commands.
-    pub fn spend_time(&mut self, commands: usize) {
+    pub(crate) fn spend_time(&mut self, commands: usize) {
         self.commands_left = self.commands_left.saturating_sub(commands);
         self.forwarded_left = self.forwarded_left.saturating_sub(commands);
     }
@@ -86,20 +86,20 @@ pub(crate) struct Backpressure {
 
 impl Backpressure {
     /// Whether the message queue to another core is full.
-    pub fn is_mesh_full(&self) -> bool {
+    pub(crate) fn is_mesh_full(&self) -> bool {
         self.is_mesh_full
     }
 
-    pub fn set_mesh_full(&mut self, is_full: bool) {
+    pub(crate) fn set_mesh_full(&mut self, is_full: bool) {
         self.is_mesh_full = is_full;
     }
 
     /// Clients must be resumed once there is room.
-    pub fn mark_stalled(&mut self) {
+    pub(crate) fn mark_stalled(&mut self) {
         self.has_stalled_clients = true;
     }
 
-    pub fn take_stalled(&mut self) -> bool {
+    pub(crate) fn take_stalled(&mut self) -> bool {
         std::mem::take(&mut self.has_stalled_clients)
     }
 }
@@ -112,20 +112,20 @@ pub(crate) struct Housekeeping {
 }
 
 impl Housekeeping {
-    pub fn due_ns(&self) -> u64 {
+    pub(crate) fn due_ns(&self) -> u64 {
         self.due_ns
     }
 
-    pub fn schedule_next(&mut self, now_ns: u64) {
+    pub(crate) fn schedule_next(&mut self, now_ns: u64) {
         self.due_ns = now_ns + base::limits::HOUSEKEEPING_PERIOD_NS;
     }
 
     /// Whether the work hit its per-turn limit and continues in the next turn.
-    pub fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         self.has_backlog
     }
 
-    pub fn set_backlog(&mut self, has_backlog: bool) {
+    pub(crate) fn set_backlog(&mut self, has_backlog: bool) {
         self.has_backlog = has_backlog;
     }
 }

@@ -9,29 +9,29 @@ pub(crate) struct Lifecycle {
 
 impl Lifecycle {
     /// No new command runs. The core stops once all acknowledged work is finished.
-    pub fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.is_draining
     }
 
     /// Returns false if the core was draining already.
-    pub fn begin_draining(&mut self) -> bool {
+    pub(crate) fn begin_draining(&mut self) -> bool {
         !std::mem::replace(&mut self.is_draining, true)
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.is_stopped
     }
 
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.is_stopped = true;
     }
 
     /// The first fatal error. Nothing else leaves the core after it.
-    pub fn failure(&self) -> Option<&String> {
+    pub(crate) fn failure(&self) -> Option<&String> {
         self.failure.as_ref()
     }
 
-    pub fn fail(&mut self, message: String) {
+    pub(crate) fn fail(&mut self, message: String) {
         self.failure.get_or_insert(message);
     }
 }

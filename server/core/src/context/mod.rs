@@ -9,7 +9,7 @@ mod audit;
 pub mod auth;
 pub(crate) mod authors;
 pub mod budget;
-pub mod counting;
+pub(crate) mod counting;
 mod lifecycle;
 pub(crate) mod outcomes;
 pub mod pause;
@@ -111,7 +111,7 @@ pub struct Context {
 }
 
 /// The core that does node-wide work.
-pub const COORDINATOR: u16 = 0;
+pub(crate) const COORDINATOR: u16 = 0;
 
 impl Context {
     /// `maxclients`, or fewer if tunnels or value files need the descriptors.

@@ -16,7 +16,7 @@ pub(crate) struct AppliedOutcomes {
 }
 
 impl AppliedOutcomes {
-    pub fn new(Incarnation(incarnation): Incarnation, core_count: usize) -> AppliedOutcomes {
+    pub(crate) fn new(Incarnation(incarnation): Incarnation, core_count: usize) -> AppliedOutcomes {
         AppliedOutcomes {
             incarnation,
             by_core: vec![Vec::new(); core_count],
@@ -25,7 +25,7 @@ impl AppliedOutcomes {
     }
 
     #[inline]
-    pub fn collect(&mut self, node: u64, outcome: &[u8]) {
+    pub(crate) fn collect(&mut self, node: u64, outcome: &[u8]) {
         let id = outcome.first_chunk().map(|id| u64::from_le_bytes(*id));
         let sender = sender_of(first_id(node, self.incarnation, 0));
         if let Some(id) = id.filter(|id| sender_of(*id) == sender) {
@@ -38,7 +38,7 @@ impl AppliedOutcomes {
     }
 
     /// Takes the batches that have at least this size, each with its core.
-    pub fn take(&mut self, bytes_min: usize) -> Vec<(u16, Vec<u8>)> {
+    pub(crate) fn take(&mut self, bytes_min: usize) -> Vec<(u16, Vec<u8>)> {
         self.has_full_batch = false;
         let due = (0..).zip(&mut self.by_core).filter(move |(_, batch)| batch.len() >= bytes_min);
         due.map(|(core, batch)| (core, std::mem::take(batch))).collect()

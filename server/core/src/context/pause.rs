@@ -44,7 +44,7 @@ impl Pause {
     }
 
     /// The end of CLIENT PAUSE.
-    pub fn ends_ns(&self) -> Option<u64> {
+    pub(crate) fn ends_ns(&self) -> Option<u64> {
         (self.until_ns > 0).then_some(self.until_ns)
     }
 

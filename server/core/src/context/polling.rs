@@ -18,12 +18,12 @@ pub(crate) struct Polling {
 
 impl Polling {
     #[inline]
-    pub fn on_reply(&mut self, now_ns: u64) {
+    pub(crate) fn on_reply(&mut self, now_ns: u64) {
         self.replied_ns = Some(now_ns);
     }
 
     #[inline]
-    pub fn on_request(&mut self, now_ns: u64) {
+    pub(crate) fn on_request(&mut self, now_ns: u64) {
         if let Some(replied_ns) = self.replied_ns.take() {
             self.score = match now_ns <= replied_ns + REQUEST_POLL_NS {
                 true => SCORE_MAX.min(self.score + 1),
@@ -33,7 +33,7 @@ impl Polling {
     }
 
     #[inline]
-    pub fn next_request_due_ns(&self) -> Option<u64> {
+    pub(crate) fn next_request_due_ns(&self) -> Option<u64> {
         let replied_ns = self.replied_ns.filter(|_| self.score >= POLLING_SCORE_MIN)?;
         Some(replied_ns + REQUEST_POLL_NS)
     }

@@ -21,7 +21,7 @@ impl Default for Tokens {
 
 impl Tokens {
     /// Counts a token check. Returns whether it is within the per-turn limit.
-    pub fn admit_check(&mut self, turn: u64) -> bool {
+    pub(crate) fn admit_check(&mut self, turn: u64) -> bool {
         let prior_checks = if self.turn_checks.0 == turn { self.turn_checks.1 } else { 0 };
         self.turn_checks = (turn, prior_checks + 1);
         prior_checks < TOKEN_CHECKS_PER_TURN_MAX

@@ -588,7 +588,7 @@ fn scope_initial_scan(
 
 /// Where a command runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Route {
+pub(crate) enum Route {
     /// This core holds all needed shards, if any.
     Here,
     /// The only shard belongs to this core, but is lent out or being reloaded.

@@ -13,7 +13,7 @@ use crate::mesh::routing::scatter::Part;
 
 /// The client state with which an engine command runs.
 #[derive(Clone, Copy)]
-pub struct Caller {
+pub(crate) struct Caller {
     pub db: u16,
     pub protocol: Protocol,
     pub no_touch: bool,
@@ -32,7 +32,7 @@ pub struct Caller {
     pub large_elements: usize,
 }
 
-pub enum Outcome {
+pub(crate) enum Outcome {
     Answered,
     /// The command has not run, and its reply is an error.
     Rejected,
@@ -47,7 +47,7 @@ pub enum Outcome {
 impl Caller {
     /// The caller of a command that another core has forwarded.
     #[inline]
-    pub fn of_head(header: &ForwardedHead) -> Caller {
+    pub(crate) fn of_head(header: &ForwardedHead) -> Caller {
         let ForwardedHead { db, protocol, no_touch, .. } = *header;
         Caller {
             db,
@@ -63,7 +63,7 @@ impl Caller {
     }
 
     #[inline]
-    pub fn from_scatter_part(&Part { db, protocol, no_touch, .. }: &Part) -> Caller {
+    pub(crate) fn from_scatter_part(&Part { db, protocol, no_touch, .. }: &Part) -> Caller {
         Caller {
             db,
             protocol,
@@ -77,7 +77,7 @@ impl Caller {
         }
     }
 
-    pub fn of(connection: &Connection) -> Caller {
+    pub(crate) fn of(connection: &Connection) -> Caller {
         Caller {
             db: connection.db,
             protocol: connection.protocol,
@@ -93,7 +93,7 @@ impl Caller {
 }
 
 /// The destination of a reply.
-pub enum Recipient<'a> {
+pub(crate) enum Recipient<'a> {
     /// A client of this core.
     Client(&'a mut Connection),
     /// A client of another core. The reply is written to `buffer` first.

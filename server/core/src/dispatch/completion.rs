@@ -158,7 +158,7 @@ impl Core {
 }
 
 /// Records an entry on which a command without a reply depends.
-pub fn note_unreleased(unreleased: &mut Vec<(u16, u64)>, shard: u16, index: u64) {
+pub(crate) fn note_unreleased(unreleased: &mut Vec<(u16, u64)>, shard: u16, index: u64) {
     match unreleased.iter_mut().find(|(fence_shard, _)| *fence_shard == shard) {
         Some((_, last)) => *last = index.max(*last),
         None => unreleased.push((shard, index)),

@@ -7,19 +7,19 @@
 //! - `transactions`: EXEC. `kill`: CLIENT KILL. `users`: ACL changes. `statistics`: INFO.
 //! - `migration`: MIGRATE, which waits for another server. `sync`: an RDB file for a client.
 
-pub mod admission;
-pub mod caller;
+pub(crate) mod admission;
+pub(crate) mod caller;
 mod clients;
 pub(crate) mod completion;
-pub mod execution;
+pub(crate) mod execution;
 pub(crate) mod kill;
 pub(crate) mod migration;
 pub(crate) mod order;
 mod oversized;
 mod sending;
-pub mod server_commands;
+pub(crate) mod server_commands;
 mod statistics;
 pub(crate) mod sync;
 mod transactions;
 mod users;
-pub mod waiting;
+pub(crate) mod waiting;

@@ -77,7 +77,7 @@ impl MemoryAccount {
         self.limit_bytes
     }
 
-    pub fn set_limit(&mut self, limit_bytes: u64) {
+    pub(crate) fn set_limit(&mut self, limit_bytes: u64) {
         if self.limit_bytes != limit_bytes {
             self.limit_bytes = limit_bytes;
             self.offload.on_new_limit();
@@ -93,11 +93,11 @@ impl MemoryAccount {
         }
     }
 
-    pub fn room_bytes(&self) -> u64 {
+    pub(crate) fn room_bytes(&self) -> u64 {
         self.quota_bytes
     }
 
-    pub fn set_part_count(&mut self, part_count: u16) {
+    pub(crate) fn set_part_count(&mut self, part_count: u16) {
         if std::mem::replace(&mut self.part_count, part_count) != part_count {
             self.quota_bytes = self.led_share_of(self.limit_bytes);
             self.on_shard_moved();
@@ -125,7 +125,7 @@ impl MemoryAccount {
     }
 
     /// Resets the loans. They are unlimited until the shards have reported their sizes.
-    pub fn set_spread(&mut self, is_spread: bool) {
+    pub(crate) fn set_spread(&mut self, is_spread: bool) {
         self.loans = vec![(u64::MAX, 0); if is_spread { self.shard_usage.len() } else { 0 }];
         self.others_bytes = 0;
         self.others_garbage_bytes = 0;
@@ -157,7 +157,7 @@ impl MemoryAccount {
     }
 
     /// Sets each shard's loan limit.
-    pub fn set_allowances(&mut self, bytes: &[u64]) {
+    pub(crate) fn set_allowances(&mut self, bytes: &[u64]) {
         self.loans.iter_mut().zip(bytes).for_each(|(loan, bytes)| loan.0 = *bytes);
     }
 
@@ -173,7 +173,7 @@ impl MemoryAccount {
 
     /// Records the current size of a local shard.
     #[inline]
-    pub fn note_shard(&mut self, shard: usize, bytes: usize, garbage_bytes: usize) {
+    pub(crate) fn note_shard(&mut self, shard: usize, bytes: usize, garbage_bytes: usize) {
         let mut current = (bytes as u64, garbage_bytes as u64);
         if let Some((allowed, lent)) = self.loans.get_mut(shard) {
             let part = self.limit_bytes / u64::from(self.part_count.max(1));
@@ -194,7 +194,12 @@ impl MemoryAccount {
     }
 
     /// Records the number of led shards, and the memory of the followed shards and of the clients.
-    pub fn note_rest(&mut self, led_shards: u16, followed_bytes: usize, client_bytes: usize) {
+    pub(crate) fn note_rest(
+        &mut self,
+        led_shards: u16,
+        followed_bytes: usize,
+        client_bytes: usize,
+    ) {
         if std::mem::replace(&mut self.led_shards.0, led_shards) != led_shards {
             self.quota_bytes = self.led_share_of(self.limit_bytes);
             self.on_shard_moved();
@@ -207,12 +212,12 @@ impl MemoryAccount {
         }
     }
 
-    pub fn note_can_evict(&mut self, can_evict: bool) {
+    pub(crate) fn note_can_evict(&mut self, can_evict: bool) {
         self.can_evict = can_evict;
     }
 
     /// Records another core's memory report.
-    pub fn note_other(&mut self, core: u16, report: MemoryReport) {
+    pub(crate) fn note_other(&mut self, core: u16, report: MemoryReport) {
         let previous = std::mem::replace(&mut self.other_reports[usize::from(core)], report);
         self.offload.inherited_bytes.take_if(|_| {
             previous == MemoryReport::default()
@@ -252,7 +257,7 @@ impl MemoryAccount {
     }
 
     /// The part of `used_bytes` that counts against the limit.
-    pub fn own_bytes(&self) -> u64 {
+    pub(crate) fn own_bytes(&self) -> u64 {
         if Fault::BuffersEvict.is_injected() {
             return self.shard_totals.0 + self.client_bytes;
         }
@@ -275,13 +280,13 @@ impl MemoryAccount {
         self.peak_bytes
     }
 
-    pub fn own_garbage_bytes(&self) -> u64 {
+    pub(crate) fn own_garbage_bytes(&self) -> u64 {
         self.shard_totals.1
     }
 
     /// Bytes by which all cores together exceed the limit, excluding garbage about to be freed.
     #[inline]
-    pub fn excess_bytes(&self) -> u64 {
+    pub(crate) fn excess_bytes(&self) -> u64 {
         if self.limit_bytes == 0 {
             return 0;
         }
@@ -304,7 +309,7 @@ impl MemoryAccount {
 
     /// This core's share of the excess: proportional to its usage, or all if no other core can
     /// evict.
-    pub fn own_excess_bytes(&self) -> u64 {
+    pub(crate) fn own_excess_bytes(&self) -> u64 {
         let excess = self.excess_bytes();
         if !self.others_can_evict() {
             return excess;
@@ -314,40 +319,40 @@ impl MemoryAccount {
     }
 
     /// Records this core's rank. It is reported at once if the last reported one `is_outdated`.
-    pub fn record_rank(&mut self, rank: Rank, is_outdated: impl FnOnce(&Rank) -> bool) {
+    pub(crate) fn record_rank(&mut self, rank: Rank, is_outdated: impl FnOnce(&Rank) -> bool) {
         self.rank = rank;
         self.last_report.take_if(|last| is_outdated(&last.rank));
     }
 
-    pub fn other_core_ranks(&self) -> impl Iterator<Item = Rank> {
+    pub(crate) fn other_core_ranks(&self) -> impl Iterator<Item = Rank> {
         self.other_reports.iter().filter(|other| other.can_evict).map(|other| other.rank)
     }
 
     /// Drops the other cores' ranks, so that this core stops leaving eviction to them for now.
-    pub fn clear_other_core_ranks(&mut self) {
+    pub(crate) fn clear_other_core_ranks(&mut self) {
         self.other_reports.iter_mut().for_each(|other| other.rank = Rank::default());
     }
 
     /// Whether the excess stems from a new limit or policy, and has shrunk since the last call.
     /// Clients need not wait for that.
-    pub fn is_catching_up(&mut self) -> bool {
+    pub(crate) fn is_catching_up(&mut self) -> bool {
         let (excess, previous) = (self.excess_bytes(), self.inherited_excess_bytes);
         self.inherited_excess_bytes =
             if self.any_can_evict() { previous.min(excess) } else { u64::MAX };
         excess < previous
     }
 
-    pub fn any_can_evict(&self) -> bool {
+    pub(crate) fn any_can_evict(&self) -> bool {
         self.can_evict || self.others_can_evict()
     }
 
-    pub fn others_can_evict(&self) -> bool {
+    pub(crate) fn others_can_evict(&self) -> bool {
         self.other_reports.iter().any(|other| other.can_evict)
     }
 
     /// The report to send to the other cores, if due: the first time, after a change of at least
     /// `report_step_bytes`, and when `can_evict` or the number of led shards changes.
-    pub fn next_report(&mut self) -> Option<MemoryReport> {
+    pub(crate) fn next_report(&mut self) -> Option<MemoryReport> {
         if self.limit_bytes == 0 {
             return None;
         }

@@ -29,7 +29,7 @@ const SIGNIFICANT_DIVISOR: u64 = 32;
 const SIGNIFICANT_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Default)]
-pub struct Defragmenter {
+pub(crate) struct Defragmenter {
     due_ns: u64,
     /// False while the core is idle and nothing is wasted, so that it sets no timer.
     is_armed: bool,
@@ -97,18 +97,18 @@ impl Defragmenter {
 
     /// Called in every turn.
     #[inline]
-    pub fn is_due(&mut self, now_ns: u64) -> bool {
+    pub(crate) fn is_due(&mut self, now_ns: u64) -> bool {
         self.is_armed = true;
         now_ns >= self.due_ns
     }
 
     #[inline]
-    pub fn wake_ns(&self) -> u64 {
+    pub(crate) fn wake_ns(&self) -> u64 {
         if self.is_armed { self.due_ns } else { u64::MAX }
     }
 
     #[cold]
-    pub fn drive(&mut self, context: &mut Context, store: &mut Store, core_bytes: u64) {
+    pub(crate) fn drive(&mut self, context: &mut Context, store: &mut Store, core_bytes: u64) {
         let Some(heap) = context.host.heap() else { return self.due_ns = u64::MAX };
         heap.note_used(context.id, core_bytes);
         self.peak_bytes = self.peak_bytes.max(core_bytes);
@@ -168,11 +168,11 @@ impl Defragmenter {
         });
     }
 
-    pub fn reset_stats(&mut self) {
+    pub(crate) fn reset_stats(&mut self) {
         self.totals = DefragStats::default();
     }
 
-    pub fn stats(&self, now_ns: u64) -> DefragStats {
+    pub(crate) fn stats(&self, now_ns: u64) -> DefragStats {
         let mut stats = self.totals;
         if let Some(pass) = &self.pass {
             let DefragCounts { hits, misses, key_hits, key_misses, .. } = pass.defrag.counts;

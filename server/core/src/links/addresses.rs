@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Addresses {
+pub(super) struct Addresses {
     /// From the membership or the configuration.
     configured: SocketAddr,
     /// The address last reached, if different.
@@ -19,7 +19,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    pub fn new(configured: SocketAddr) -> Addresses {
+    pub(super) fn new(configured: SocketAddr) -> Addresses {
         Addresses {
             configured,
             reached: None,
@@ -30,22 +30,22 @@ impl Addresses {
     }
 
     /// The address last reached, or else the configured one.
-    pub fn best(&self) -> SocketAddr {
+    pub(super) fn best(&self) -> SocketAddr {
         self.reached.unwrap_or(self.configured)
     }
 
     /// The address from which it has connected.
-    pub fn last_source(&self) -> Option<SocketAddr> {
+    pub(crate) fn last_source(&self) -> Option<SocketAddr> {
         self.last_source.map(|ip| SocketAddr::new(ip, self.configured.port()))
     }
 
     /// Whether the address is attributed to this node, and not merely worth a try.
-    pub fn contains(&self, address: SocketAddr) -> bool {
+    pub(super) fn contains(&self, address: SocketAddr) -> bool {
         self.all(std::iter::empty()).contains(&address)
     }
 
     /// All candidate addresses, the likeliest first.
-    pub fn all(&self, seeds: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+    pub(super) fn all(&self, seeds: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
         let mut candidates = vec![self.best()];
         let on_reported_port = |at: SocketAddr| Some(SocketAddr::new(at.ip(), self.reported_port?));
         let others = [
@@ -65,7 +65,11 @@ impl Addresses {
 
     /// As [`Addresses::all`], with the addresses resolved by DNS. If the node was at none of
     /// these it has probably moved, and a connect to an abandoned address takes seconds to fail.
-    pub fn in_order(&self, resolved: &[SocketAddr], seeds: &[SocketAddr]) -> Vec<SocketAddr> {
+    pub(crate) fn in_order(
+        &self,
+        resolved: &[SocketAddr],
+        seeds: &[SocketAddr],
+    ) -> Vec<SocketAddr> {
         let mut candidates = self.all(resolved.iter().chain(seeds).copied());
         if !resolved.contains(&self.best()) {
             candidates.sort_by_key(|address| !resolved.contains(address));
@@ -74,7 +78,7 @@ impl Addresses {
     }
 
     /// Sets the configured address. Returns whether the best candidate changed.
-    pub fn know(&mut self, address: SocketAddr) -> bool {
+    pub(super) fn know(&mut self, address: SocketAddr) -> bool {
         if self.configured == address {
             return false;
         }
@@ -83,12 +87,12 @@ impl Addresses {
         has_changed
     }
 
-    pub fn on_reached(&mut self, address: SocketAddr) {
+    pub(crate) fn on_reached(&mut self, address: SocketAddr) {
         self.reached = (address != self.configured).then_some(address);
     }
 
     /// Records an incoming connection's source. Returns whether the peer may have moved.
-    pub fn see(&mut self, ip: IpAddr) -> bool {
+    pub(super) fn see(&mut self, ip: IpAddr) -> bool {
         self.last_source = (ip != self.best().ip().to_canonical()).then_some(ip);
         self.last_source.is_some()
     }
@@ -102,7 +106,7 @@ impl Addresses {
     }
 
     /// Records an address gossiped by another node.
-    pub fn hear(&mut self, address: SocketAddr) {
+    pub(super) fn hear(&mut self, address: SocketAddr) {
         self.gossiped = (address != self.configured).then_some(address);
     }
 }

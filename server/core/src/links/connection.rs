@@ -16,7 +16,7 @@ use replication::link::outbox::Outbox;
 use replication::link::proof::{Caller, Exchange, Key, PROOF_BYTES};
 use replication::link::start::StartId;
 
-pub struct Connection {
+pub(super) struct Connection {
     id: ConnId,
     /// For the log.
     pub address: SocketAddr,
@@ -35,7 +35,7 @@ pub struct Connection {
     in_flight: SendInFlight,
 }
 
-pub enum Stage {
+pub(super) enum Stage {
     /// Outgoing, with the hello that this side sends.
     Dialled { own: Hello },
     /// Incoming, awaiting the peer's hello.
@@ -49,7 +49,7 @@ pub enum Stage {
 }
 
 /// Progress of mutual authentication by the cluster token.
-pub enum AuthState {
+pub(super) enum AuthState {
     /// Not started.
     NotStarted,
     /// This side dialled.
@@ -61,7 +61,7 @@ pub enum AuthState {
 }
 
 /// An established link.
-pub struct EstablishedLink {
+pub(super) struct EstablishedLink {
     pub node: NodeId,
     pub link: u16,
     /// `None` while lent out to read the received frames.
@@ -86,7 +86,7 @@ enum SendInFlight {
 }
 
 /// A connection's pending output at the end of a turn.
-pub enum Flush {
+pub(super) enum Flush {
     Nothing,
     Send { bytes: Vec<u8>, await_sent: bool },
     HandOver { to: u16, bytes: Vec<u8> },
@@ -94,7 +94,7 @@ pub enum Flush {
 
 impl Connection {
     /// `caller`: the other side has to prove that it has the token.
-    pub fn dialled(
+    pub(super) fn dialled(
         id: ConnId,
         address: SocketAddr,
         local_hello: Hello,
@@ -117,7 +117,7 @@ impl Connection {
         }
     }
 
-    pub fn accepted(id: ConnId, address: SocketAddr, now_ns: u64) -> Connection {
+    pub(super) fn accepted(id: ConnId, address: SocketAddr, now_ns: u64) -> Connection {
         Connection {
             id,
             address,
@@ -134,7 +134,7 @@ impl Connection {
     }
 
     /// The peer and link number; unknown for an incoming connection until its hello.
-    pub fn link(&self) -> Option<(NodeId, u16)> {
+    pub(super) fn link(&self) -> Option<(NodeId, u16)> {
         match &self.stage {
             Stage::Dialled { own: local_hello } => {
                 Some((NodeId(local_hello.to_node), local_hello.link))
@@ -145,19 +145,19 @@ impl Connection {
     }
 
     /// Queues a handshake message.
-    pub fn say(&mut self, bytes: &[u8]) {
+    pub(super) fn say(&mut self, bytes: &[u8]) {
         let mut message = self.proof.take().map_or(Vec::new(), |proof| proof.to_vec());
         message.extend_from_slice(bytes);
         self.pending_handshake = Some(message);
     }
 
     /// Whether input must wait for a send in flight, since the connection may move to another core.
-    pub fn defers(&self) -> bool {
+    pub(crate) fn defers(&self) -> bool {
         matches!(self.trust, AuthState::Greeted(_)) && self.in_flight != SendInFlight::Nothing
     }
 
     /// Handles a completed send. Returns whether more is queued.
-    pub fn on_sent(&mut self, buffer: Vec<u8>) -> bool {
+    pub(crate) fn on_sent(&mut self, buffer: Vec<u8>) -> bool {
         let sent = std::mem::replace(&mut self.in_flight, SendInFlight::Nothing);
         let Stage::Standing(established) = &mut self.stage else {
             return self.pending_handshake.is_some();
@@ -169,7 +169,7 @@ impl Connection {
     }
 
     /// The next output. Only one send is in flight at a time.
-    pub fn flush(&mut self) -> Flush {
+    pub(super) fn flush(&mut self) -> Flush {
         self.dirty = false;
         if let Stage::Leaving { to } = self.stage {
             return Flush::HandOver { to, bytes: std::mem::take(&mut self.received) };
@@ -190,32 +190,32 @@ impl Connection {
         Flush::Send { bytes, await_sent: established.outbox.has_unframed() }
     }
 
-    pub fn awaits_hello(&self) -> bool {
+    pub(crate) fn awaits_hello(&self) -> bool {
         !matches!(self.stage, Stage::Standing(_))
     }
 }
 
 /// The connections of one core with other nodes, found by index and generation.
 #[derive(Default)]
-pub struct ConnectionTable {
+pub(super) struct ConnectionTable {
     slots: Vec<Option<Box<Connection>>>,
     handshake_count: usize,
 }
 
 impl ConnectionTable {
     #[inline]
-    pub fn has(&self, conn: ConnId) -> bool {
+    pub(super) fn has(&self, conn: ConnId) -> bool {
         let slot = self.slots.get(conn.index as usize);
         slot.and_then(Option::as_ref).is_some_and(|connection| connection.id == conn)
     }
 
-    pub fn get_mut(&mut self, conn: ConnId) -> Option<&mut Connection> {
+    pub(super) fn get_mut(&mut self, conn: ConnId) -> Option<&mut Connection> {
         let connection = self.slots.get_mut(conn.index as usize)?.as_deref_mut()?;
         (connection.id == conn).then_some(connection)
     }
 
     /// When an established link last received data.
-    pub fn last_received_ns(&self, conn: ConnId) -> Option<u64> {
+    pub(crate) fn last_received_ns(&self, conn: ConnId) -> Option<u64> {
         let connection = self.slots.get(conn.index as usize)?.as_deref()?;
         match &connection.stage {
             Stage::Standing(established) if connection.id == conn => {
@@ -234,7 +234,7 @@ impl ConnectionTable {
         self.slots.iter().flatten().map(|connection| unsent(&connection.stage)).sum()
     }
 
-    pub fn insert(&mut self, connection: Connection) {
+    pub(super) fn insert(&mut self, connection: Connection) {
         let index = connection.id.index as usize;
         if self.slots.len() <= index {
             self.slots.resize_with(index + 1, || None);
@@ -244,7 +244,7 @@ impl ConnectionTable {
         self.slots[index] = Some(Box::new(connection));
     }
 
-    pub fn remove(&mut self, conn: ConnId) -> Option<Box<Connection>> {
+    pub(super) fn remove(&mut self, conn: ConnId) -> Option<Box<Connection>> {
         if !self.has(conn) {
             return None;
         }
@@ -254,12 +254,12 @@ impl ConnectionTable {
     }
 
     /// Whether this is an incoming connection that is still in its handshake.
-    pub fn is_accepted(&mut self, conn: ConnId) -> bool {
+    pub(super) fn is_accepted(&mut self, conn: ConnId) -> bool {
         self.get_mut(conn).is_some_and(|c| matches!(c.stage, Stage::Accepted))
     }
 
     /// Sends a final response, after which the connection is closed.
-    pub fn refuse(&mut self, conn: ConnId, response: Vec<u8>) {
+    pub(crate) fn refuse(&mut self, conn: ConnId, response: Vec<u8>) {
         if let Some(connection) = self.get_mut(conn) {
             connection.stage = Stage::Refused;
             connection.say(&response);
@@ -267,14 +267,14 @@ impl ConnectionTable {
     }
 
     /// Marks a connection for hand-over to another core.
-    pub fn mark_for_handover(&mut self, conn: ConnId, to: u16) {
+    pub(crate) fn mark_for_handover(&mut self, conn: ConnId, to: u16) {
         if let Some(connection) = self.get_mut(conn) {
             connection.stage = Stage::Leaving { to };
         }
     }
 
     /// Establishes a link. `must_respond`: this side's hello has yet to be sent.
-    pub fn establish(
+    pub(crate) fn establish(
         &mut self,
         conn: ConnId,
         peer_hello: &Hello,
@@ -308,13 +308,13 @@ impl ConnectionTable {
     }
 
     /// The number of connections still in their handshake.
-    pub fn pending_handshakes(&self) -> usize {
+    pub(crate) fn pending_handshakes(&self) -> usize {
         self.handshake_count
     }
 
     /// The unidentified incoming connection to evict: the oldest from the address that has the
     /// most. A flood from one machine therefore displaces only its own connections.
-    pub fn eviction_candidate(&self) -> Option<ConnId> {
+    pub(crate) fn eviction_candidate(&self) -> Option<ConnId> {
         let pending =
             || self.in_handshake().filter(|connection| matches!(connection.stage, Stage::Accepted));
         let mut count_by_ip: HashMap<IpAddr, usize> = HashMap::new();
@@ -328,12 +328,12 @@ impl ConnectionTable {
     }
 
     /// Start time of the oldest pending handshake.
-    pub fn oldest_handshake_ns(&self) -> Option<u64> {
+    pub(crate) fn oldest_handshake_ns(&self) -> Option<u64> {
         self.in_handshake().map(|connection| connection.opened_ns).min()
     }
 
     /// Pending handshakes that began at or before `since_ns`.
-    pub fn handshakes_begun_by(&self, since_ns: u64) -> Vec<ConnId> {
+    pub(crate) fn handshakes_begun_by(&self, since_ns: u64) -> Vec<ConnId> {
         let pending = self.in_handshake().filter(|connection| connection.opened_ns <= since_ns);
         pending.map(|connection| connection.id).collect()
     }

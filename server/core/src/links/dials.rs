@@ -14,7 +14,7 @@ use super::connection::Connection;
 use super::peer::{self, Peer, Route};
 
 /// A connect in progress.
-pub struct Dial {
+pub(super) struct Dial {
     node: NodeId,
     link: u16,
     address: SocketAddr,
@@ -25,7 +25,7 @@ pub struct Dial {
 impl Links {
     /// Replaces the peer set, closing links to removed peers. Established links survive an address
     /// change.
-    pub fn set_peers(&mut self, peers: &[(NodeId, SocketAddr)]) {
+    pub(crate) fn set_peers(&mut self, peers: &[(NodeId, SocketAddr)]) {
         self.timers_changed = true;
         let removed: Vec<NodeId> = self
             .peers
@@ -55,18 +55,18 @@ impl Links {
     }
 
     /// For a duplicate process: forgets all peers, without reporting any of them as removed.
-    pub fn forget_all(&mut self) {
+    pub(crate) fn forget_all(&mut self) {
         self.set_peers(&[]);
         self.set_last_node(0);
     }
 
     /// Sets the peer addresses configured at startup, which are not tied to node IDs.
-    pub fn set_named(&mut self, seeds: Vec<SocketAddr>) {
+    pub(crate) fn set_named(&mut self, seeds: Vec<SocketAddr>) {
         self.seed_addresses = seeds;
     }
 
     /// Sets the addresses to which peer names currently resolve.
-    pub fn set_looked_up(&mut self, resolved: Vec<SocketAddr>) {
+    pub(crate) fn set_looked_up(&mut self, resolved: Vec<SocketAddr>) {
         if self.resolved_addresses == resolved {
             return;
         }
@@ -78,7 +78,7 @@ impl Links {
     }
 
     /// Records a peer address learned by gossip.
-    pub fn hear_of(&mut self, node: NodeId, address: SocketAddr) {
+    pub(crate) fn hear_of(&mut self, node: NodeId, address: SocketAddr) {
         if let Some(peer) = self.peers.get_mut(&node)
             && !peer.is_linked()
         {
@@ -88,7 +88,7 @@ impl Links {
 
     /// Dials all disconnected peers once, including those that should dial this node. They may have
     /// removed it, or not know its address.
-    pub fn ask_around(&mut self) {
+    pub(crate) fn ask_around(&mut self) {
         self.timers_changed = true;
         let (link, now_ns) = (self.identity.core, self.now_ns);
         let disconnected = self.peers.values_mut().filter(|peer| !peer.is_linked());
@@ -96,7 +96,7 @@ impl Links {
     }
 
     /// Like [`Self::ask_around`], for one peer.
-    pub fn dial_once(&mut self, node: NodeId) {
+    pub(crate) fn dial_once(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node).filter(|peer| !peer.is_linked()) {
             peer.ask(self.identity.core, self.now_ns);
             self.timers_changed = true;
@@ -104,7 +104,7 @@ impl Links {
     }
 
     /// Skips the backoff for a peer that is known to be up.
-    pub fn hurry(&mut self, node: NodeId) {
+    pub(crate) fn hurry(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.hurry(self.now_ns);
             self.timers_changed = true;
@@ -131,12 +131,12 @@ impl Links {
     }
 
     /// Whether a peer has connected from a new address that is not confirmed yet.
-    pub fn has_unconfirmed_address(&self) -> bool {
+    pub(crate) fn has_unconfirmed_address(&self) -> bool {
         self.peers.values().any(|peer| peer.is_linked() && peer.probe.is_some())
     }
 
     /// Takes the peer addresses confirmed since the last call.
-    pub fn take_reached(&mut self) -> Vec<(NodeId, SocketAddr)> {
+    pub(crate) fn take_reached(&mut self) -> Vec<(NodeId, SocketAddr)> {
         while let Some((node, conn)) = self.take_address_recheck() {
             self.record_link_address(conn, node, 0, node < self.identity.node);
         }
@@ -210,7 +210,7 @@ impl Links {
     }
 
     /// Handles the result of an [`Output::Connect`].
-    pub fn on_connected(&mut self, attempt: u64, result: Result<ConnId, OsError>) {
+    pub(crate) fn on_connected(&mut self, attempt: u64, result: Result<ConnId, OsError>) {
         self.timers_changed = true;
         let pending = self.pending_dials.remove(&attempt).and_then(|dial| {
             let peer = self.peers.get_mut(&dial.node)?;

@@ -42,7 +42,7 @@ use connection::{AuthState, Connection, ConnectionTable, Flush, Stage};
 use dials::Dial;
 use engine::rng::Rng;
 use faults::Fault;
-pub use identity::LocalIdentity;
+pub(crate) use identity::LocalIdentity;
 use peer::{Peer, Route};
 use replication::buggify::{Point, takes_rare_path};
 use replication::group::NodeId;
@@ -132,7 +132,7 @@ pub struct ProxiedClient {
 
 impl Incoming {
     /// The next message, and its node.
-    pub fn next_frame(&mut self) -> Option<(NodeId, Received<'_>)> {
+    pub(crate) fn next_frame(&mut self) -> Option<(NodeId, Received<'_>)> {
         let message = self.reader.read().ok().flatten()?;
         self.frames += 1;
         Some((self.from, message))
@@ -191,7 +191,7 @@ impl Links {
     }
 
     /// Bootstraps the cluster identity when a standalone server becomes a node.
-    pub fn found_cluster(&mut self, bootstrap: &Founding, encrypts: bool) {
+    pub(crate) fn found_cluster(&mut self, bootstrap: &Founding, encrypts: bool) {
         self.identity.encrypts = encrypts;
         self.identity.keys = Some(bootstrap.key.into());
         self.identity.founded = bootstrap.version;
@@ -203,12 +203,16 @@ impl Links {
     }
 
     /// Sets the highest node ID ever assigned, by which removed nodes are recognized.
-    pub fn set_last_node(&mut self, last_node: u64) {
+    pub(crate) fn set_last_node(&mut self, last_node: u64) {
         self.last_node = last_node;
     }
 
     /// Binds a node to the data directory that the membership records for it.
-    pub fn note_directory(&self, node: NodeId, directory: DirectoryId) -> std::io::Result<()> {
+    pub(crate) fn note_directory(
+        &self,
+        node: NodeId,
+        directory: DirectoryId,
+    ) -> std::io::Result<()> {
         let is_local = node == self.identity.node;
         if is_local { Ok(()) } else { self.record_directory(node, directory) }
     }
@@ -229,7 +233,7 @@ impl Links {
     }
 
     /// Registers a connection accepted on the peer port or handed over by another core.
-    pub fn on_accepted(&mut self, conn: ConnId, address: SocketAddr) {
+    pub(crate) fn on_accepted(&mut self, conn: ConnId, address: SocketAddr) {
         self.timers_changed = true;
         if self.connections.pending_handshakes() >= LINK_HELLOS_MAX {
             self.stats.refused += 1;
@@ -324,7 +328,7 @@ impl Links {
     }
 
     /// Takes the pending request of a machine that is not a member yet.
-    pub fn take_question(&mut self) -> Option<(ConnId, JoinRequest)> {
+    pub(crate) fn take_question(&mut self) -> Option<(ConnId, JoinRequest)> {
         self.join_request.take()
     }
 
@@ -357,7 +361,7 @@ impl Links {
         self.close_connection(conn);
     }
 
-    pub fn on_sent(&mut self, conn: ConnId, buffer: Vec<u8>) {
+    pub(crate) fn on_sent(&mut self, conn: ConnId, buffer: Vec<u8>) {
         self.on_sent_part(conn);
         let Some(connection) = self.connections.get_mut(conn) else { return };
         let has_more = connection.on_sent(buffer);
@@ -369,13 +373,13 @@ impl Links {
     }
 
     /// Whether input that was deferred during a send can now be processed.
-    pub fn has_deferred(&mut self, conn: ConnId) -> bool {
+    pub(crate) fn has_deferred(&mut self, conn: ConnId) -> bool {
         let connection = self.connections.get_mut(conn);
         connection.is_some_and(|c| c.awaits_hello() && !c.received.is_empty() && !c.defers())
     }
 
     /// The other side closed, or a socket failed.
-    pub fn on_ended(&mut self, conn: ConnId) {
+    pub(crate) fn on_ended(&mut self, conn: ConnId) {
         self.fall_back_to_plaintext(conn);
         self.close_connection(conn);
     }
@@ -391,13 +395,13 @@ impl Links {
     }
 
     /// Whether a peer is connected and has sent something recently, as every live node does.
-    pub fn is_heard(&self, node: NodeId) -> bool {
+    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
         let is_stale = |heard_ns: u64| self.now_ns > heard_ns + LINK_SILENCE_NS_MAX;
         self.is_linked(node) && !self.heard_ns(node).is_some_and(is_stale)
     }
 
     /// When data last arrived from a peer on any established link.
-    pub fn heard_ns(&self, node: NodeId) -> Option<u64> {
+    pub(crate) fn heard_ns(&self, node: NodeId) -> Option<u64> {
         let routes = self.peers.get(&node)?.routes.iter().filter(|route| route.stands());
         routes.filter_map(|route| self.connections.last_received_ns(route.conn()?)).max()
     }
@@ -432,7 +436,7 @@ impl Links {
         outputs.extend(self.to_close.drain(..).map(|conn| Output::Close { conn }));
     }
 
-    pub fn next_wake_ns(&self) -> Option<u64> {
+    pub(crate) fn next_wake_ns(&self) -> Option<u64> {
         self.wake_ns
     }
 
@@ -557,7 +561,7 @@ impl Links {
         Ok(())
     }
 
-    pub fn take_arrival(&mut self) -> Option<ProxiedClient> {
+    pub(crate) fn take_arrival(&mut self) -> Option<ProxiedClient> {
         self.proxied_client.take()
     }
 

@@ -16,7 +16,7 @@ use replication::version::Versions;
 use super::addresses::Addresses;
 use super::identity::LocalIdentity;
 
-pub struct Peer {
+pub(super) struct Peer {
     pub addresses: Addresses,
     /// From the peer's latest hello.
     pub cores: Option<u16>,
@@ -45,7 +45,7 @@ pub struct Peer {
 /// Examines a new start ID from a peer that is still connected. Either it restarted before the old
 /// link broke, or two processes run as one node.
 #[derive(Clone, Copy, Default)]
-pub struct DuplicateCheck {
+pub(super) struct DuplicateCheck {
     start: StartId,
     /// When the old process was last seen alive during such an attempt, and how many times.
     last_alive_ns: u64,
@@ -59,7 +59,12 @@ impl DuplicateCheck {
 
     /// Records an attempt by `start`. Returns whether the connected process, whose last traffic
     /// came at `last_received_ns`, is certainly alive.
-    pub fn on_attempt(&mut self, start: StartId, last_received_ns: u64, now_ns: u64) -> bool {
+    pub(crate) fn on_attempt(
+        &mut self,
+        start: StartId,
+        last_received_ns: u64,
+        now_ns: u64,
+    ) -> bool {
         if self.start != start {
             *self = DuplicateCheck { start, last_alive_ns: now_ns, alive_count: 0 };
         } else if (self.last_alive_ns + GOSSIP_NS / 2..=now_ns).contains(&last_received_ns) {
@@ -72,7 +77,7 @@ impl DuplicateCheck {
 }
 
 /// One of the links between the two nodes, that ends at this core.
-pub struct Route {
+pub(super) struct Route {
     pub link: u16,
     state: RouteState,
     /// It is up to this side to connect.
@@ -115,12 +120,12 @@ enum RouteState {
 }
 
 /// The core at which a link ends, on a node with `cores` cores.
-pub fn core_of(link: u16, cores: Option<u16>) -> u16 {
+pub(super) fn core_of(link: u16, cores: Option<u16>) -> u16 {
     cores.map_or(CORE_UNKNOWN, |cores| link % cores)
 }
 
 impl Peer {
-    pub fn new(address: SocketAddr) -> Peer {
+    pub(super) fn new(address: SocketAddr) -> Peer {
         let (applied, start) = (Versions::UNSAID, StartId::UNSAID);
         let (duplicate_check, addresses) = (DuplicateCheck::default(), Addresses::new(address));
         Peer {
@@ -140,7 +145,7 @@ impl Peer {
     }
 
     /// Sets the peer's address. If it changed, unconnected links redial at once.
-    pub fn move_to(&mut self, address: SocketAddr, now_ns: u64) {
+    pub(super) fn move_to(&mut self, address: SocketAddr, now_ns: u64) {
         if self.addresses.know(address) {
             self.dial_anew(now_ns);
             self.doubted_ns =
@@ -149,7 +154,7 @@ impl Peer {
     }
 
     /// Gives up the connects in progress, and begins with the likeliest address.
-    pub fn dial_anew(&mut self, now_ns: u64) {
+    pub(crate) fn dial_anew(&mut self, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|route| route.conn().is_none()) {
             route.state = RouteState::Due { at_ns: now_ns };
             route.backoff = Backoff::default();
@@ -159,14 +164,14 @@ impl Peer {
     }
 
     /// Ends the backoff of all links.
-    pub fn hurry(&mut self, now_ns: u64) {
+    pub(crate) fn hurry(&mut self, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|route| route.due_ns().is_some()) {
             route.state = RouteState::Due { at_ns: now_ns };
         }
     }
 
     /// Restarts the address rotation, after the peer called from its likeliest address.
-    pub fn restart_rounds(&mut self, now_ns: u64) {
+    pub(crate) fn restart_rounds(&mut self, now_ns: u64) {
         let may_restart =
             |route: &&mut Route| !route.stands() && route.restart == RotationRestart::Unused;
         for route in self.routes.iter_mut().filter(may_restart) {
@@ -182,7 +187,7 @@ impl Peer {
 
     /// The peer has dialled in from a new address, at this position of the rotation. Routes whose
     /// likeliest address has failed continue there.
-    pub fn skip_to_address(&mut self, position: usize, now_ns: u64) {
+    pub(crate) fn skip_to_address(&mut self, position: usize, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|it| it.conn().is_none() && it.tried > 0) {
             route.state = RouteState::Due { at_ns: now_ns };
             route.tried = position;
@@ -192,7 +197,7 @@ impl Peer {
 
     /// Another core has reached the peer, at this position of the rotation. Routes that are trying
     /// other addresses return there at once. The others get one more attempt if theirs fails.
-    pub fn return_to_address(&mut self, position: usize, now_ns: u64) {
+    pub(crate) fn return_to_address(&mut self, position: usize, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|route| !route.stands()) {
             if route.conn().is_none() && route.tried != position {
                 route.state = RouteState::Due { at_ns: now_ns };
@@ -206,13 +211,13 @@ impl Peer {
     }
 
     /// Schedules a dial that tests the peer's known address, then its source address.
-    pub fn probe(&mut self, now_ns: u64) {
+    pub(super) fn probe(&mut self, now_ns: u64) {
         let state = RouteState::Due { at_ns: now_ns };
         self.probe.get_or_insert_with(|| Route::new(0, state, true));
     }
 
     /// Makes this side responsible for dialling and redialling a link.
-    pub fn dial(&mut self, link: u16, now_ns: u64) {
+    pub(crate) fn dial(&mut self, link: u16, now_ns: u64) {
         let Err(index) = self.routes.binary_search_by_key(&link, |route| route.link) else {
             return;
         };
@@ -221,7 +226,7 @@ impl Peer {
     }
 
     /// Dials once although the peer is the dialler, to get its handshake response.
-    pub fn ask(&mut self, link: u16, now_ns: u64) {
+    pub(super) fn ask(&mut self, link: u16, now_ns: u64) {
         if let Err(index) = self.routes.binary_search_by_key(&link, |route| route.link) {
             let state = RouteState::Due { at_ns: now_ns };
             self.routes.insert(index, Route::new(link, state, false));
@@ -230,7 +235,7 @@ impl Peer {
 
     /// Handles a failed dial. A one-off dial ends after all addresses were tried. A probe repeats
     /// while the peer is connected, since no other node may know its address.
-    pub fn on_failed(
+    pub(crate) fn on_failed(
         &mut self,
         (link, is_probe): (u16, bool),
         address_count: usize,
@@ -250,7 +255,7 @@ impl Peer {
     }
 
     /// Retries a failed TLS attempt in plaintext.
-    pub fn retry_plain(&mut self, conn: ConnId, now_ns: u64) {
+    pub(crate) fn retry_plain(&mut self, conn: ConnId, now_ns: u64) {
         let mut routes = self.routes.iter_mut().chain(&mut self.probe);
         if let Some(route) = routes.find(|route| route.conn() == Some(conn) && !route.is_plain) {
             route.state = RouteState::Due { at_ns: now_ns };
@@ -258,12 +263,17 @@ impl Peer {
         }
     }
 
-    pub fn route_mut(&mut self, link: u16) -> Option<&mut Route> {
+    pub(crate) fn route_mut(&mut self, link: u16) -> Option<&mut Route> {
         self.routes.iter_mut().find(|route| route.link == link)
     }
 
     /// Assigns a connection to a link. Returns the replaced one, and whether it was established.
-    pub fn on_linked(&mut self, link: u16, conn: ConnId, now_ns: u64) -> Option<(ConnId, bool)> {
+    pub(crate) fn on_linked(
+        &mut self,
+        link: u16,
+        conn: ConnId,
+        now_ns: u64,
+    ) -> Option<(ConnId, bool)> {
         let state = RouteState::Established { conn };
         self.told = false;
         if link == 0 {
@@ -290,7 +300,7 @@ impl Peer {
 
     /// Handles a closed connection. Returns whether the link was established, or `None` if it
     /// already has another connection.
-    pub fn on_broken(
+    pub(super) fn on_broken(
         &mut self,
         (link, conn): (u16, ConnId),
         address_count: usize,
@@ -317,24 +327,24 @@ impl Peer {
     }
 
     /// Ends a probe or one-off dial that got its response.
-    pub fn on_answered(&mut self, conn: ConnId) {
+    pub(crate) fn on_answered(&mut self, conn: ConnId) {
         self.probe.take_if(|probe| probe.conn() == Some(conn));
         self.routes.retain(|route| route.conn() != Some(conn));
     }
 
     /// Removes the links numbered `links` and above.
-    pub fn cut_routes(&mut self, links: u16) -> Vec<Route> {
+    pub(crate) fn cut_routes(&mut self, links: u16) -> Vec<Route> {
         let kept = self.routes.partition_point(|route| route.link < links);
         self.routes.split_off(kept)
     }
 
-    pub fn is_linked(&self) -> bool {
+    pub(super) fn is_linked(&self) -> bool {
         self.routes.iter().any(Route::stands)
     }
 
     /// The link for a shard's messages: preferably one that ends at the peer's core that owns the
     /// shard, otherwise one chosen by shard number.
-    pub fn choose(&self, shard: ShardId, identity: &LocalIdentity) -> Option<ConnId> {
+    pub(super) fn choose(&self, shard: ShardId, identity: &LocalIdentity) -> Option<ConnId> {
         let shard = usize::from(shard.0);
         let mut established = self.routes.iter().filter(|route| route.stands());
         let count = established.clone().count();
@@ -362,36 +372,36 @@ impl Route {
         self.restart = RotationRestart::Used;
     }
 
-    pub fn conn(&self) -> Option<ConnId> {
+    pub(super) fn conn(&self) -> Option<ConnId> {
         self.state.conn()
     }
 
     /// Whether the link is established.
-    pub fn stands(&self) -> bool {
+    pub(super) fn stands(&self) -> bool {
         matches!(self.state, RouteState::Established { .. })
     }
 
-    pub fn is_connecting(&self, attempt: u64) -> bool {
+    pub(crate) fn is_connecting(&self, attempt: u64) -> bool {
         matches!(self.state, RouteState::Connecting { attempt: own } if own == attempt)
     }
 
     /// When to connect, if that is to come.
-    pub fn due_ns(&self) -> Option<u64> {
+    pub(super) fn due_ns(&self) -> Option<u64> {
         match self.state {
             RouteState::Due { at_ns } => Some(at_ns),
             _ => None,
         }
     }
 
-    pub fn is_due(&self, now_ns: u64) -> bool {
+    pub(super) fn is_due(&self, now_ns: u64) -> bool {
         self.due_ns().is_some_and(|at_ns| at_ns <= now_ns)
     }
 
-    pub fn on_dialled(&mut self, attempt: u64) {
+    pub(crate) fn on_dialled(&mut self, attempt: u64) {
         self.state = RouteState::Connecting { attempt };
     }
 
-    pub fn on_connected(&mut self, conn: ConnId) {
+    pub(crate) fn on_connected(&mut self, conn: ConnId) {
         self.state = RouteState::Handshaking { conn };
     }
 

@@ -69,7 +69,7 @@ impl Links {
     }
 
     /// How many tokens admit a node: more than one until a change of the token is finished.
-    pub fn token_count(&self) -> usize {
+    pub(crate) fn token_count(&self) -> usize {
         self.identity.keys.map_or(1, |keys| keys.all().count())
     }
 

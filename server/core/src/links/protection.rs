@@ -20,7 +20,7 @@ use super::connection::{AuthState, Stage};
 
 impl Links {
     /// Pins the node keys in the roster (member list), and closes links that use other keys.
-    pub fn set_pins(&mut self, roster: &Roster) {
+    pub(crate) fn set_pins(&mut self, roster: &Roster) {
         // A joining node replays rosters from before it joined, whose keys may be outdated.
         if roster.get(self.identity.node).is_none() {
             return;
@@ -38,22 +38,22 @@ impl Links {
         }
     }
 
-    pub fn pin_of(&self, node: NodeId) -> Option<Fingerprint> {
+    pub(crate) fn pin_of(&self, node: NodeId) -> Option<Fingerprint> {
         self.pinned_keys.get(&node).copied()
     }
 
     /// A peer's TLS credential; `None` if it is disconnected or uses plaintext.
-    pub fn credential_of(&self, node: NodeId) -> Option<Credential> {
+    pub(crate) fn credential_of(&self, node: NodeId) -> Option<Credential> {
         self.peers.get(&node).filter(|peer| peer.is_linked())?.credential
     }
 
     /// How the link with a node is protected, as INFO and NODES say it.
-    pub fn protection_of(&self, node: NodeId) -> &'static str {
+    pub(crate) fn protection_of(&self, node: NodeId) -> &'static str {
         if self.is_linked(node) { Credential::name(self.credential_of(node)) } else { "unknown" }
     }
 
     /// Whether the connection that was made last is to stay without TLS.
-    pub fn is_plain_dial(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_plain_dial(&self, conn: ConnId) -> bool {
         self.plain_dial == Some(conn)
     }
 
@@ -67,7 +67,7 @@ impl Links {
     }
 
     /// Starts a proxied client's connection, with the same protection as the link to that node.
-    pub fn begin_tunnel(&mut self, conn: ConnId, node: NodeId) -> (Hello, Option<Caller>) {
+    pub(crate) fn begin_tunnel(&mut self, conn: ConnId, node: NodeId) -> (Hello, Option<Caller>) {
         let local_hello = self.client_hello(node);
         let peer_lacks_tls = self.is_linked(node) && self.credential_of(node).is_none();
         (local_hello, self.begin_dial(conn, &local_hello, peer_lacks_tls))

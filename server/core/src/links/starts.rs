@@ -27,7 +27,7 @@ impl Links {
     }
 
     /// Whether a node is this one, or has ever accepted this node's directory.
-    pub fn is_accepted_by(&self, node: NodeId) -> bool {
+    pub(crate) fn is_accepted_by(&self, node: NodeId) -> bool {
         node == self.identity.node || self.known_peers.known(node.0).is_some()
     }
 
@@ -127,7 +127,7 @@ impl Links {
     }
 
     /// Persists that this directory lacks acknowledged data. Future hellos report it.
-    pub fn note_outdated(&self) -> std::io::Result<()> {
+    pub(crate) fn note_outdated(&self) -> std::io::Result<()> {
         match self.known_peers.is_outdated() {
             true => Ok(()),
             false => self.known_peers.note_outdated(),
@@ -135,7 +135,7 @@ impl Links {
     }
 
     /// Closes all links. Those that this side dials are reconnected.
-    pub fn break_all(&mut self) {
+    pub(crate) fn break_all(&mut self) {
         let routes = self.peers.values().flat_map(|peer| &peer.routes);
         let conns: Vec<_> = routes.filter(|route| route.stands()).filter_map(Route::conn).collect();
         for conn in conns {

@@ -51,12 +51,13 @@ impl LinkStats {
         self.dropped_pressed += other.dropped_pressed;
     }
 
-    pub fn last_error(&self) -> Option<&LinkError> {
+    #[cfg(test)]
+    pub(crate) fn last_error(&self) -> Option<&LinkError> {
         self.last_error.as_ref()
     }
 
     /// Counts an established link. Only a peer's first link is logged.
-    pub fn on_linked(
+    pub(crate) fn on_linked(
         &mut self,
         node: NodeId,
         address: SocketAddr,
@@ -81,7 +82,7 @@ impl LinkStats {
         }
     }
 
-    pub fn on_unreachable(
+    pub(crate) fn on_unreachable(
         &mut self,
         node: NodeId,
         address: SocketAddr,
@@ -96,7 +97,7 @@ impl LinkStats {
     }
 
     /// Logs once per address and reason, not on every retry.
-    pub fn on_refused(&mut self, address: SocketAddr, error: LinkError, now_ns: u64) {
+    pub(crate) fn on_refused(&mut self, address: SocketAddr, error: LinkError, now_ns: u64) {
         self.refused += 1;
         if self.rejection_log_limiter.admits((address.ip(), error.clone()), now_ns) {
             let suppressed = self.rejection_log_limiter.take_left_out();

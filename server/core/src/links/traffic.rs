@@ -21,12 +21,12 @@ impl Links {
     }
 
     /// As [`Links::send`] for a message that may overtake others.
-    pub fn send_unordered(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
+    pub(crate) fn send_unordered(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
         self.enqueue(to, shard, |outbox, shard| outbox.push_unordered(Frame { shard, payload }))
     }
 
     /// As [`Links::send`] for a long message, which is not copied as a whole.
-    pub fn send_pieces(&mut self, to: NodeId, shard: ShardId, pieces: &[Bytes]) -> bool {
+    pub(crate) fn send_pieces(&mut self, to: NodeId, shard: ShardId, pieces: &[Bytes]) -> bool {
         // The simulators send short messages this way. Split those too, to exercise reassembly.
         let bytes: usize = pieces.iter().map(Bytes::len).sum();
         self.enqueue(to, shard, |outbox, shard| {
@@ -61,7 +61,7 @@ impl Links {
     }
 
     /// Bytes queued on the link that this shard uses.
-    pub fn queued_bytes(&mut self, to: NodeId, shard: ShardId) -> usize {
+    pub(crate) fn queued_bytes(&mut self, to: NodeId, shard: ShardId) -> usize {
         self.link_of(to, shard).map_or(0, |link| link.outbox.bytes())
     }
 
@@ -76,7 +76,7 @@ impl Links {
     }
 
     /// Records the progress of a partial send.
-    pub fn on_sent_part(&mut self, conn: ConnId) {
+    pub(crate) fn on_sent_part(&mut self, conn: ConnId) {
         if let Some(Stage::Standing(link)) = self.connections.get_mut(conn).map(|it| &mut it.stage)
             && link.outbox.in_flight_bytes() >= LINK_LONG_BYTES_MIN
         {
@@ -85,7 +85,12 @@ impl Links {
     }
 
     /// Whether part of a large message was received, and whether one was sent, within `within_ns`.
-    pub fn long_traffic(&mut self, node: NodeId, shard: ShardId, within_ns: u64) -> (bool, bool) {
+    pub(crate) fn long_traffic(
+        &mut self,
+        node: NodeId,
+        shard: ShardId,
+        within_ns: u64,
+    ) -> (bool, bool) {
         let now_ns = self.now_ns;
         let is_recent = |at_ns: Option<u64>| at_ns.is_some_and(|at_ns| now_ns < at_ns + within_ns);
         let link = self.link_of(node, shard);

@@ -39,7 +39,7 @@ impl Links {
     }
 
     /// The versions that a node supports; `None` if it is disconnected.
-    pub fn applied_by(&self, node: NodeId) -> Option<Versions> {
+    pub(crate) fn applied_by(&self, node: NodeId) -> Option<Versions> {
         if node == self.identity.node {
             return Some(self.identity.applied);
         }
@@ -47,7 +47,7 @@ impl Links {
     }
 
     /// Connected peers that share support for `version` with this node, and their start IDs.
-    pub fn peers_supporting(&self, version: Version) -> Vec<(NodeId, StartId)> {
+    pub(crate) fn peers_supporting(&self, version: Version) -> Vec<(NodeId, StartId)> {
         let linked = self.peers.iter().filter(|(_, peer)| peer.is_linked());
         let compatible =
             linked.filter(|(_, peer)| peer.applied.most.min(self.identity.applied.most) >= version);

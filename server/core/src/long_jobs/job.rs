@@ -156,7 +156,7 @@ pub enum ShardHold {
 }
 
 impl LongJob {
-    pub fn can_run(&self) -> bool {
+    pub(crate) fn can_run(&self) -> bool {
         matches!(self.hand, ShardHold::Empty | ShardHold::Holds { .. })
             && !self.is_on_thread
             && self.job.stats_request.as_ref().is_none_or(|request| request.pending_cores == 0)
@@ -172,11 +172,11 @@ impl LongJob {
     }
 
     /// Whether the job runs in time slices on its core, rather than on a worker thread.
-    pub fn has_slices(&self) -> bool {
+    pub(crate) fn has_slices(&self) -> bool {
         matches!(self.work, JobKind::Script | JobKind::Transaction)
     }
 
-    pub fn report_if_slow(&mut self, context: &Context, client: SocketAddr) {
+    pub(crate) fn report_if_slow(&mut self, context: &Context, client: SocketAddr) {
         let ms = context.now.mono_ns.saturating_sub(self.began_ns) / 1_000_000;
         if let Some(callee) = &self.job.callee
             && (1..=ms).contains(&context.config.busy_reply_threshold_ms)

@@ -4,8 +4,8 @@
 //!
 //! - [`job`]: the state of one job. [`timer`]: the length of its time slices.
 
-pub mod job;
-pub mod timer;
+pub(crate) mod job;
+pub(crate) mod timer;
 
 use std::collections::VecDeque;
 
@@ -50,15 +50,15 @@ impl LongJobs {
     }
 
     /// Whether a standalone large command writes. CLIENT PAUSE undoes the other jobs.
-    pub fn has_large_write(&self) -> bool {
+    pub(crate) fn has_large_write(&self) -> bool {
         self.jobs.iter().any(|long_job| !long_job.has_slices() && long_job.spec.has(WRITE))
     }
 
-    pub fn has_occupations(&self) -> bool {
+    pub(crate) fn has_occupations(&self) -> bool {
         !self.occupations.is_empty()
     }
 
-    pub fn is_occupied(&self, shards: &[u16]) -> bool {
+    pub(crate) fn is_occupied(&self, shards: &[u16]) -> bool {
         is_occupied(&self.occupations, shards)
     }
 
@@ -72,7 +72,7 @@ impl LongJobs {
     }
 
     /// Marks and returns the next job that has held its shards long enough to be announced.
-    pub fn next_occupation(&mut self, context: &Context) -> Option<Occupation> {
+    pub(crate) fn next_occupation(&mut self, context: &Context) -> Option<Occupation> {
         let after_ns = buggify::limit(Point::ScriptAnnouncedSoon, SCRIPT_HURRIED_NS, 0);
         self.jobs.iter_mut().find_map(|long_job| match &mut long_job.hand {
             ShardHold::Holds { trip, held, since_ns, is_announced: is_announced @ false }
@@ -127,7 +127,7 @@ impl LongJobs {
 
     /// Dequeues the next runnable job, with its slice length. A new job gets full slices, since
     /// commands may be waiting for its shards. An older job gets a fifth of a busy core.
-    pub fn take_next(&mut self, now_ns: u64) -> Option<(LongJob, u64)> {
+    pub(crate) fn take_next(&mut self, now_ns: u64) -> Option<(LongJob, u64)> {
         let long_job = self.jobs.remove(self.jobs.iter().position(LongJob::can_run)?)?;
         let share_ns = now_ns.saturating_sub(self.last_slice_end_ns) / 4;
         let min_slice_ns = if long_job.ran_ns < SCRIPT_HURRIED_NS {
@@ -139,7 +139,7 @@ impl LongJobs {
     }
 
     /// Takes the job that holds the shards of this trip.
-    pub fn take_holder(&mut self, id: u64) -> Option<LongJob> {
+    pub(crate) fn take_holder(&mut self, id: u64) -> Option<LongJob> {
         self.jobs.remove(self.jobs.iter().position(|job| job.trip() == Some(id))?)
     }
 
@@ -153,16 +153,16 @@ impl LongJobs {
         }
     }
 
-    pub fn script_count(&self) -> usize {
+    pub(crate) fn script_count(&self) -> usize {
         self.jobs.iter().filter(|long_job| long_job.is_script()).count()
     }
 
     /// Whether a script of any core is known to run.
-    pub fn has_scripts(&self) -> bool {
+    pub(crate) fn has_scripts(&self) -> bool {
         self.script_count() > 0 || self.occupations.iter().any(|occupation| occupation.is_script)
     }
 
-    pub fn on_slice_end(&mut self, now_ns: u64) {
+    pub(crate) fn on_slice_end(&mut self, now_ns: u64) {
         self.last_slice_end_ns = now_ns;
     }
 
@@ -185,7 +185,7 @@ impl LongJobs {
     }
 
     /// The oldest call of a function.
-    pub fn running_function(&self, context: &Context) -> CoreResponse {
+    pub(crate) fn running_function(&self, context: &Context) -> CoreResponse {
         let calls =
             self.jobs.iter().filter_map(|long_job| Some((long_job, long_job.job.callee.as_ref()?)));
         let oldest = calls
@@ -215,7 +215,7 @@ impl LongJobs {
 
     /// SCRIPT KILL at a follower, which runs read-only scripts itself. Returns true if one is known
     /// to run here, in which case the command is not proxied to the leader.
-    pub fn kill_at_follower(&mut self, context: &mut Context) -> bool {
+    pub(crate) fn kill_at_follower(&mut self, context: &mut Context) -> bool {
         if !self.has_scripts() {
             context.broadcast_to_cores(&CoreRequest::KillScripts);
         }

@@ -6,7 +6,7 @@ use replication::buggify::{self, Point};
 
 use crate::context::Context;
 
-pub struct Timer {
+pub(crate) struct Timer {
     slice_ns: u64,
     /// Set at the first `pace` call, so that most scripts finish without reading the clock.
     deadline_ns: Option<u64>,
@@ -16,19 +16,19 @@ pub struct Timer {
 }
 
 impl Timer {
-    pub fn new(slice_ns: u64) -> Timer {
+    pub(crate) fn new(slice_ns: u64) -> Timer {
         let checks_left = buggify::limit(Point::ScriptSliceShort, SCRIPT_SLICE_QUESTIONS_MAX, 1);
         Timer { slice_ns, deadline_ns: None, checks_left, overdue_since: None }
     }
 
     /// Whether the script has been unable to pause for a whole further slice.
-    pub fn has_overrun(&self, context: &Context) -> bool {
+    pub(crate) fn has_overrun(&self, context: &Context) -> bool {
         self.overdue_since
             .is_some_and(|(since_ns, _)| context.host.monotonic_ns() > since_ns + self.slice_ns)
     }
 
     /// Decides whether the script continues, pauses, or is stopped for stalling the core.
-    pub fn pace(&mut self, context: &Context, can_pause: bool) -> Pace {
+    pub(crate) fn pace(&mut self, context: &Context, can_pause: bool) -> Pace {
         let now_ns = context.host.monotonic_ns();
         self.checks_left = self.checks_left.saturating_sub(1);
         if self.checks_left > 0 && now_ns < *self.deadline_ns.get_or_insert(now_ns + self.slice_ns)

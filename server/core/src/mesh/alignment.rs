@@ -21,7 +21,7 @@ pub struct Alignment {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct ShardPosition {
+pub(crate) struct ShardPosition {
     pub shard: u16,
     pub applied: Index,
     pub floor: Floor,
@@ -31,7 +31,7 @@ pub struct ShardPosition {
 /// not list the transactions that it contains, so other shards cannot be checked against them. A
 /// shard that has applied this index has its part of all of them.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Floor {
+pub(crate) struct Floor {
     /// The time of the checkpoint load after which `index` was queried.
     pub loaded_ns: u64,
     pub index: Index,
@@ -61,7 +61,7 @@ impl Alignment {
     }
 
     /// Adds a shard, or replaces its position.
-    pub fn set_position(&mut self, position: ShardPosition, loaded_ns: u64) {
+    pub(crate) fn set_position(&mut self, position: ShardPosition, loaded_ns: u64) {
         match self.positions.binary_search_by_key(&position.shard, |existing| existing.shard) {
             Ok(index) => self.positions[index] = position,
             Err(index) => self.positions.insert(index, position),
@@ -78,7 +78,7 @@ impl Alignment {
 
     /// Whether the read may keep waiting for a missing entry: false from `wait_ns_max` after the
     /// first call on.
-    pub fn may_wait(&mut self, now_ns: u64, wait_ns_max: u64) -> bool {
+    pub(crate) fn may_wait(&mut self, now_ns: u64, wait_ns_max: u64) -> bool {
         self.has_timed_out = now_ns >= *self.deadline_ns.get_or_insert(now_ns + wait_ns_max);
         !self.has_timed_out
     }

@@ -7,7 +7,7 @@ use replication::group::NodeId;
 
 /// A reason why a node should not lead, from the mildest to the gravest. Nodes send the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum UnfitReason {
+pub(crate) enum UnfitReason {
     SlowDisk = 1,
     Setting = 2,
     Isolated = 3,
@@ -15,14 +15,14 @@ pub enum UnfitReason {
 }
 
 impl UnfitReason {
-    pub fn from_code(code: u8) -> Option<UnfitReason> {
+    pub(crate) fn from_code(code: u8) -> Option<UnfitReason> {
         [UnfitReason::SlowDisk, UnfitReason::Setting, UnfitReason::Isolated, UnfitReason::DiskFull]
             .into_iter()
             .find(|it| *it as u8 == code)
     }
 
     /// The name shown in INFO.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             UnfitReason::SlowDisk => "slow_disk",
             UnfitReason::Setting => "setting",
@@ -53,7 +53,7 @@ pub struct DiskReport {
 
 /// The coordinator's view of all nodes, its own included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FitnessRanking {
+pub(crate) struct FitnessRanking {
     pub unfit: BTreeMap<NodeId, UnfitReason>,
     /// The reason of the fittest node that can lead, if even that one is unfit.
     pub mildest_reason: Option<UnfitReason>,

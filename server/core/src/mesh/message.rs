@@ -241,7 +241,7 @@ impl Message {
     }
 
     /// Whether it may not overtake commands that the sender forwarded before it.
-    pub fn stays_behind_commands(&self) -> bool {
+    pub(crate) fn stays_behind_commands(&self) -> bool {
         use Message::{Claim, Delegations, Forget, Request, Run, Unwatch, WaitEnded};
         matches!(
             self,

@@ -5,19 +5,19 @@
 //! - [`outbox`]: batching and ordering.
 //! - [`kinds`]: type tags of the messages between nodes.
 
-pub mod alignment;
+pub(crate) mod alignment;
 pub mod archive;
 pub mod cuts;
 pub(crate) mod disk_usage;
 pub mod events;
-pub mod fitness;
+pub(crate) mod fitness;
 pub mod growth;
 pub mod kinds;
 pub mod lead;
 pub mod members;
 pub mod message;
 pub mod notifications;
-pub mod outbox;
+pub(crate) mod outbox;
 pub(crate) mod routing;
 pub mod scripts;
 pub(crate) mod split;

@@ -67,7 +67,13 @@ impl Outbox {
         self.add_to_parcel(to, message);
     }
 
-    pub fn add_command(&mut self, to: u16, mut head: ForwardedHead, args: Args<'_>, now_ns: u64) {
+    pub(crate) fn add_command(
+        &mut self,
+        to: u16,
+        mut head: ForwardedHead,
+        args: Args<'_>,
+        now_ns: u64,
+    ) {
         self.mark_receiver(to);
         let open_batch = &mut self.by_core[usize::from(to)].commands;
         let batch = open_batch.get_or_insert_with(|| self.spare_commands.pop().unwrap_or_default());
@@ -81,7 +87,13 @@ impl Outbox {
     }
 
     /// Forwards one command in a parcel of its own, taking `args` without a copy.
-    pub fn add_batch(&mut self, to: u16, head: ForwardedHead, args: ArgsBatch, sent_ns: u64) {
+    pub(crate) fn add_batch(
+        &mut self,
+        to: u16,
+        head: ForwardedHead,
+        args: ArgsBatch,
+        sent_ns: u64,
+    ) {
         self.close_parcel(to);
         self.mark_receiver(to);
         let batch =
@@ -90,7 +102,7 @@ impl Outbox {
         self.close_parcel(to);
     }
 
-    pub fn add_answer(&mut self, to: u16, head: &ForwardedHead, answer: AnswerRef<'_>) {
+    pub(crate) fn add_answer(&mut self, to: u16, head: &ForwardedHead, answer: AnswerRef<'_>) {
         self.mark_receiver(to);
         let open_batch = &mut self.by_core[usize::from(to)].answers;
         let batch = open_batch.get_or_insert_with(|| self.spare_answers.pop().unwrap_or_default());
@@ -100,22 +112,28 @@ impl Outbox {
         }
     }
 
-    pub fn add_delegation(&mut self, to: u16, delegation: Box<Delegation>) {
+    pub(crate) fn add_delegation(&mut self, to: u16, delegation: Box<Delegation>) {
         self.mark_receiver(to);
         self.by_core[usize::from(to)].delegations.push(delegation);
     }
 
-    pub fn add_report(&mut self, to: u16, report: CommitReport) {
+    pub(crate) fn add_report(&mut self, to: u16, report: CommitReport) {
         self.mark_receiver(to);
         self.by_core[usize::from(to)].reports.push(report);
     }
 
-    pub fn add_publication(&mut self, to: u16, publication: Arc<Publication>) {
+    pub(crate) fn add_publication(&mut self, to: u16, publication: Arc<Publication>) {
         self.mark_receiver(to);
         self.by_core[usize::from(to)].publications.push(publication);
     }
 
-    pub fn add_group_message(&mut self, to: u16, from: NodeId, shard: ShardId, message: &[u8]) {
+    pub(crate) fn add_group_message(
+        &mut self,
+        to: u16,
+        from: NodeId,
+        shard: ShardId,
+        message: &[u8],
+    ) {
         self.mark_receiver(to);
         let batch = self.by_core[usize::from(to)].raft_messages.get_or_insert_default();
         batch.push(from, shard, message);
@@ -147,7 +165,7 @@ impl Outbox {
     }
 
     /// Keeps a received batch for its buffers.
-    pub fn keep_commands(&mut self, mut batch: Box<ForwardedCommands>) {
+    pub(crate) fn keep_commands(&mut self, mut batch: Box<ForwardedCommands>) {
         if self.should_recycle(batch.words.bytes(), self.spare_commands.len()) {
             batch.heads.clear();
             batch.words.clear();
@@ -155,7 +173,7 @@ impl Outbox {
         }
     }
 
-    pub fn keep_answers(&mut self, mut batch: Box<Answers>) {
+    pub(crate) fn keep_answers(&mut self, mut batch: Box<Answers>) {
         if self.should_recycle(batch.bytes(), self.spare_answers.len()) {
             batch.clear();
             self.spare_answers.push(batch);

@@ -107,7 +107,7 @@ impl Calls {
     }
 
     /// Counts a command that was rejected, and is no call.
-    pub fn reject(&mut self, spec: &'static CommandSpec) {
+    pub(crate) fn reject(&mut self, spec: &'static CommandSpec) {
         self.counts_mut(spec).rejected += 1;
     }
 
@@ -115,7 +115,7 @@ impl Calls {
         self.counts_mut(spec).failed += 1;
     }
 
-    pub fn add_time(&mut self, spec: &'static CommandSpec, is_sample: bool, ns: u64) {
+    pub(crate) fn add_time(&mut self, spec: &'static CommandSpec, is_sample: bool, ns: u64) {
         let counts = self.counts_mut(spec);
         let (count, sum_ns) = match is_sample {
             true => (&mut counts.sampled, &mut counts.sampled_ns),
@@ -136,7 +136,7 @@ fn claim_if_free(occupant: &mut Option<&'static CommandSpec>, spec: &'static Com
     std::ptr::eq(*occupant.get_or_insert(spec), spec)
 }
 
-pub fn info_commandstats(calls: &BTreeMap<String, CallCounts>) -> String {
+pub(crate) fn info_commandstats(calls: &BTreeMap<String, CallCounts>) -> String {
     let mut text = String::from("# Commandstats\r\n");
     for (name, counts) in calls {
         let &CallCounts { calls, rejected, failed, .. } = counts;

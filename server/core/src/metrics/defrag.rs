@@ -18,7 +18,7 @@ impl DefragStats {
         self.total_ms = self.total_ms.max(other.total_ms);
     }
 
-    pub fn info_stats(&self) -> String {
+    pub(crate) fn info_stats(&self) -> String {
         let DefragStats {
             counts: [hits, misses, key_hits, key_misses], current_ms, total_ms, ..
         } = self;

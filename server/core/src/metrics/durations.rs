@@ -2,7 +2,7 @@
 //! a sample is weighted to stand for the untimed calls.
 
 /// Inclusive upper bounds of the buckets. One more bucket counts longer durations.
-pub const ENDS_NS: [u64; 14] = [
+pub(crate) const ENDS_NS: [u64; 14] = [
     1_000,
     2_500,
     5_000,

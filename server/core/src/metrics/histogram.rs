@@ -74,7 +74,10 @@ impl Histograms {
     }
 }
 
-pub fn info_latencystats(histograms: &BTreeMap<String, Histogram>, percents: &[f64]) -> String {
+pub(crate) fn info_latencystats(
+    histograms: &BTreeMap<String, Histogram>,
+    percents: &[f64],
+) -> String {
     let mut text = String::from("# Latencystats\r\n");
     for (name, histogram) in histograms.iter().filter(|_| !percents.is_empty()) {
         let field = |percent: &f64| {

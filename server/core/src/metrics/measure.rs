@@ -75,7 +75,7 @@ impl CommandMetrics {
     }
 
     #[inline]
-    pub fn add_time(&mut self, spec: &'static CommandSpec, is_sample: bool, ns: u64) {
+    pub(crate) fn add_time(&mut self, spec: &'static CommandSpec, is_sample: bool, ns: u64) {
         self.calls.add_time(spec, is_sample, ns);
         if let Some(durations) = &mut self.durations {
             let calls = if is_sample { SAMPLED_EVERY } else { 1 };
@@ -84,7 +84,7 @@ impl CommandMetrics {
     }
 
     /// CONFIG RESETSTAT.
-    pub fn reset_counts(&mut self) {
+    pub(crate) fn reset_counts(&mut self) {
         self.histograms.reset();
         self.calls.reset();
         self.stages.stats = Default::default();
@@ -117,12 +117,12 @@ impl CommandMetrics {
         };
     }
 
-    pub fn records_events(&self) -> bool {
+    pub(crate) fn records_events(&self) -> bool {
         self.latency_threshold_ms > 0
     }
 
     /// Records an event if it took long enough.
-    pub fn note_event(&mut self, name: &'static str, ns: u64, unix_s: i64) {
+    pub(crate) fn note_event(&mut self, name: &'static str, ns: u64, unix_s: i64) {
         let ms = ns / 1_000_000;
         if self.latency_threshold_ms > 0 && ms >= self.latency_threshold_ms {
             self.events.add(name, unix_s, ms);
@@ -131,19 +131,19 @@ impl CommandMetrics {
 
     /// Sets the queueing delay of the commands that run next.
     #[inline]
-    pub fn begin_waited(&mut self, ns: u64, unix_us: i64) {
+    pub(crate) fn begin_waited(&mut self, ns: u64, unix_us: i64) {
         self.stages.queue_delay_ns = ns;
         if self.records_events() {
             self.note_event(STAGES[0].1, ns, unix_us / 1_000_000);
         }
     }
 
-    pub fn end_waited(&mut self) {
+    pub(crate) fn end_waited(&mut self) {
         self.stages.queue_delay_ns = 0;
     }
 
     /// Reports the write batches completed in this turn to LATENCY and SLOWLOG STAGES.
-    pub fn end_stages(
+    pub(crate) fn end_stages(
         &mut self,
         turn: TurnEnd,
         batch_events: &[BatchEvent],
@@ -178,12 +178,12 @@ impl CommandMetrics {
     }
 
     /// The newest entries of SLOWLOG STAGES.
-    pub fn newest_passages(&self, count: usize) -> Vec<SlowBatch> {
+    pub(crate) fn newest_passages(&self, count: usize) -> Vec<SlowBatch> {
         self.slow_batches.iter().take(count).cloned().collect()
     }
 
     /// SLOWLOG RESET.
-    pub fn reset_slowlog(&mut self) {
+    pub(crate) fn reset_slowlog(&mut self) {
         self.slowlog.reset();
         self.slow_batches.clear();
     }

@@ -6,7 +6,7 @@ use engine::limits::DATABASE_COUNT;
 
 use super::snapshot::Snapshot;
 
-pub struct MemoryStats {
+pub(crate) struct MemoryStats {
     /// Data and clients, as `maxmemory` counts them, plus the log's buffers.
     pub used: u64,
     /// The sum of the per-core peaks, an upper bound of the true peak.
@@ -38,7 +38,7 @@ pub struct MemoryStats {
 }
 
 impl MemoryStats {
-    pub fn of(totals: &Snapshot, config: &Config, host: &dyn Host) -> MemoryStats {
+    pub(crate) fn of(totals: &Snapshot, config: &Config, host: &dyn Host) -> MemoryStats {
         let (resident, system) = host.memory_bytes();
         let used = totals.used_bytes + totals.log_bytes;
         MemoryStats {
@@ -64,25 +64,25 @@ impl MemoryStats {
         }
     }
 
-    pub fn overhead(&self) -> u64 {
+    pub(crate) fn overhead(&self) -> u64 {
         self.at_start + self.clients + self.log + self.tables.iter().sum::<u64>()
     }
 
-    pub fn dataset(&self) -> u64 {
+    pub(crate) fn dataset(&self) -> u64 {
         self.used.saturating_sub(self.overhead())
     }
 
     /// The dataset as a percentage of the memory allocated since startup.
-    pub fn dataset_percent(&self) -> f64 {
+    pub(crate) fn dataset_percent(&self) -> f64 {
         ratio(self.dataset(), self.used.saturating_sub(self.at_start)) * 100.0
     }
 
-    pub fn peak_percent(&self) -> f64 {
+    pub(crate) fn peak_percent(&self) -> f64 {
         ratio(self.used, self.used_peak) * 100.0
     }
 
     /// INFO's section.
-    pub fn info(&self) -> String {
+    pub(crate) fn info(&self) -> String {
         let mut fields: Vec<(String, String)> = Vec::new();
         let plain = |name: &str, value: u64| (name.to_owned(), value.to_string());
         let with_human =
@@ -127,7 +127,7 @@ impl MemoryStats {
     }
 }
 
-pub fn ratio(a: u64, b: u64) -> f64 {
+pub(crate) fn ratio(a: u64, b: u64) -> f64 {
     a as f64 / b.max(1) as f64
 }
 

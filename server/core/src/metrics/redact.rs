@@ -17,7 +17,7 @@ const SECRET_SETTINGS: &[&str] = &[
     "tls-client-key-file-pass",
 ];
 
-pub fn is_secret(spec: &CommandSpec, args: Args<'_>, index: usize) -> bool {
+pub(crate) fn is_secret(spec: &CommandSpec, args: Args<'_>, index: usize) -> bool {
     match spec.run {
         Run::Server(ServerCommand::Auth) => index > 0,
         Run::Server(ServerCommand::Hello) => {

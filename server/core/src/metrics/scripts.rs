@@ -35,7 +35,7 @@ impl ScriptStats {
         self.large_commands += other.large_commands;
     }
 
-    pub fn info_memory(&self) -> String {
+    pub(crate) fn info_memory(&self) -> String {
         let ScriptStats { cached, cached_bytes, sandbox_bytes, function_bytes, .. } = *self;
         let eval_bytes = sandbox_bytes.saturating_sub(function_bytes);
         let eval = human_bytes(eval_bytes as u64);
@@ -53,7 +53,7 @@ impl ScriptStats {
         )
     }
 
-    pub fn info_stats(&self) -> String {
+    pub(crate) fn info_stats(&self) -> String {
         let ScriptStats { evicted, long, undone, busy_shards, large_commands, .. } = self;
         format!(
             "evicted_scripts:{evicted}\r\nlong_scripts:{long}\r\nundone_scripts:{undone}\r\n\

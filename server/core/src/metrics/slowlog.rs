@@ -44,11 +44,11 @@ pub struct Slowlog {
 }
 
 impl Slowlog {
-    pub fn set_entries_max(&mut self, entries_max: usize) {
+    pub(crate) fn set_entries_max(&mut self, entries_max: usize) {
         self.entries_max = entries_max;
     }
 
-    pub fn entries_max(&self) -> usize {
+    pub(crate) fn entries_max(&self) -> usize {
         self.entries_max
     }
 
@@ -82,7 +82,7 @@ impl Slowlog {
 }
 
 /// Truncates a command's arguments for SLOWLOG, and redacts secrets.
-pub fn kept_args(spec: &CommandSpec, args: Args<'_>) -> OwnedArgs {
+pub(crate) fn kept_args(spec: &CommandSpec, args: Args<'_>) -> OwnedArgs {
     let shown = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
     let mut kept = OwnedArgs::default();
     for index in 0..shown {

@@ -94,7 +94,7 @@ impl TtlSums {
         self.0[db] = (self.0[db].0 + keys, self.0[db].1 + ms);
     }
 
-    pub fn average_ms(&self, db: usize) -> i64 {
+    pub(crate) fn average_ms(&self, db: usize) -> i64 {
         (self.0[db].1 / self.0[db].0.max(1.0)) as i64
     }
 }

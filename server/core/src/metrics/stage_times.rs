@@ -2,10 +2,10 @@
 
 use super::turns::{BUCKET_COUNT, SUB_BUCKETS, bucket_bound_ns, bucket_of, percentile_ns};
 
-pub const STAGE_COUNT: usize = 5;
+pub(crate) const STAGE_COUNT: usize = 5;
 
 /// The stages in order: name, and LATENCY event.
-pub const STAGES: [(&str, &str); STAGE_COUNT] = [
+pub(crate) const STAGES: [(&str, &str); STAGE_COUNT] = [
     ("queue", "stage-queue"),
     ("run", "stage-run"),
     ("log", "stage-log"),
@@ -31,7 +31,7 @@ impl Default for StageTimes {
 
 impl StageTimes {
     /// The ends of all buckets except the last, and the batches in each.
-    pub fn by_powers(&self) -> (Vec<u64>, Vec<u64>) {
+    pub(crate) fn by_powers(&self) -> (Vec<u64>, Vec<u64>) {
         let bounds = (1..=SHOWN_POWERS).map(|power| bucket_bound_ns(power * SUB_BUCKETS - 1) + 1);
         let (shown, overflow) = self.buckets.split_at(SHOWN_POWERS * SUB_BUCKETS);
         let counts = shown.chunks(SUB_BUCKETS).chain([overflow]).map(|part| part.iter().sum());

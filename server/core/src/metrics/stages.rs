@@ -142,7 +142,7 @@ pub struct Stages {
 impl Stages {
     /// Counts a write. The batch's sample is its first write, or a later one that queued longer.
     #[inline]
-    pub fn note_write(&mut self, spec: &'static CommandSpec, args: Args<'_>) {
+    pub(crate) fn note_write(&mut self, spec: &'static CommandSpec, args: Args<'_>) {
         self.open_sample.writes += 1;
         if self.open_sample.writes == 1 || self.queue_delay_ns > self.open_sample.queue_ns {
             self.sample_write(spec, args);
@@ -150,7 +150,7 @@ impl Stages {
     }
 
     /// The turn's slowest SLOWLOG command takes precedence as the sample.
-    pub fn note_slow(&mut self, spec: &'static CommandSpec, args: Args<'_>, ns: u64) {
+    pub(crate) fn note_slow(&mut self, spec: &'static CommandSpec, args: Args<'_>, ns: u64) {
         if self.open_sample.slow_ns < Some(ns) {
             self.open_sample.slow_ns = Some(ns);
             self.open_sample.set_command(spec, args, self.queue_delay_ns);
@@ -223,7 +223,7 @@ impl Stages {
     }
 
     /// The histograms, and for how long the oldest batches have been in the log and at the quorum.
-    pub fn figures_at(&self, now_ns: u64) -> StageStats {
+    pub(crate) fn figures_at(&self, now_ns: u64) -> StageStats {
         let age_ns = |since_ns: Option<u64>| since_ns.map_or(0, |ns| now_ns.saturating_sub(ns));
         let in_log = self.pending.get(self.first_not_durable());
         StageStats {

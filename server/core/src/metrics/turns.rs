@@ -91,7 +91,7 @@ impl TurnTimes {
     }
 
     /// The ends of all buckets except the last, and the turns in each.
-    pub fn by_powers(&self) -> (Vec<u64>, &[u64]) {
+    pub(crate) fn by_powers(&self) -> (Vec<u64>, &[u64]) {
         ((0..POWERS - 1).map(|power| 1_000 << power).collect(), &self.powers)
     }
 

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use crate::connection::subscriptions::Name;
 
 #[derive(Default)]
-pub struct Channels<T> {
+pub(super) struct Channels<T> {
     by_hash: BTreeMap<u64, SmallVec<[(Name, T); 1]>>,
     len: usize,
 }
@@ -23,20 +23,20 @@ fn hash(name: &[u8]) -> u64 {
 }
 
 impl<T: Default> Channels<T> {
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub fn get_key_value(&self, name: &[u8]) -> Option<(&Name, &T)> {
+    pub(crate) fn get_key_value(&self, name: &[u8]) -> Option<(&Name, &T)> {
         let mut bucket = self.by_hash.get(&hash(name))?.iter();
         bucket.find(|(key, _)| **key == *name).map(|(key, value)| (key, value))
     }
 
-    pub fn get_or_insert(&mut self, name: Name) -> &mut T {
+    pub(super) fn get_or_insert(&mut self, name: Name) -> &mut T {
         let bucket = self.by_hash.entry(hash(&name)).or_default();
         let index = bucket.iter().position(|(key, _)| *key == name).unwrap_or_else(|| {
             self.len += 1;
@@ -47,7 +47,7 @@ impl<T: Default> Channels<T> {
     }
 
     /// Changes a channel. It is removed if `change` returns false.
-    pub fn retain_one(&mut self, name: &[u8], mut change: impl FnMut(&mut T) -> bool) {
+    pub(crate) fn retain_one(&mut self, name: &[u8], mut change: impl FnMut(&mut T) -> bool) {
         let Entry::Occupied(mut bucket) = self.by_hash.entry(hash(name)) else { return };
         let len_before = bucket.get().len();
         bucket.get_mut().retain(|(key, value)| **key != *name || change(value));
@@ -57,7 +57,7 @@ impl<T: Default> Channels<T> {
         }
     }
 
-    pub fn names(&self) -> impl Iterator<Item = &Name> {
+    pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
         self.by_hash.values().flatten().map(|(name, _)| name)
     }
 }

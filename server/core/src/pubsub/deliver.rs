@@ -82,13 +82,13 @@ pub(super) struct DeliveryBudget {
 }
 
 impl DeliveryBudget {
-    pub fn per_turn() -> DeliveryBudget {
+    pub(crate) fn per_turn() -> DeliveryBudget {
         let defaults = (DELIVERED_BYTES_PER_TURN_MAX, DELIVERY_WINDOW_CLIENTS);
         let (bytes, window_clients) = buggify::limit(Point::DeliversLittle, defaults, (1, 2));
         DeliveryBudget { clients: DELIVERED_CLIENTS_PER_TURN_MAX, bytes, window_clients }
     }
 
-    pub fn is_spent(&self) -> bool {
+    pub(crate) fn is_spent(&self) -> bool {
         self.clients == 0 || self.bytes == 0
     }
 
@@ -98,7 +98,7 @@ impl DeliveryBudget {
     }
 
     /// Charges one message. `needs_send`: the client has no other output in this turn.
-    pub fn spend(&mut self, bytes: usize, needs_send: bool) {
+    pub(crate) fn spend(&mut self, bytes: usize, needs_send: bool) {
         self.clients -= usize::from(needs_send);
         self.bytes = self.bytes.saturating_sub(bytes.max(DELIVERY_BYTES_MIN));
     }

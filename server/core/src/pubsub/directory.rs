@@ -105,7 +105,7 @@ impl Recipients {
 }
 
 impl Directory {
-    pub fn topic(&self, kind: Kind, name: &[u8]) -> Option<&Topic> {
+    pub(crate) fn topic(&self, kind: Kind, name: &[u8]) -> Option<&Topic> {
         match kind {
             Kind::Pattern => self.patterns.get(name),
             _ => self.channels_of_kind(kind).get_key_value(name).map(|(_, topic)| topic),
@@ -153,7 +153,11 @@ impl Directory {
     }
 
     /// The channel and the matching patterns, where they have subscribers on this core.
-    pub fn own_topics(&self, kind: Kind, channel: &[u8]) -> impl Iterator<Item = (Kind, Name)> {
+    pub(crate) fn own_topics(
+        &self,
+        kind: Kind,
+        channel: &[u8],
+    ) -> impl Iterator<Item = (Kind, Name)> {
         let exact = match kind {
             Kind::Shard => self.shard_channels.get_key_value(channel),
             _ => self.channels.get_key_value(channel),
@@ -170,16 +174,16 @@ impl Directory {
         self.channels.is_empty() && self.patterns.is_empty() && self.shard_channels.is_empty()
     }
 
-    pub fn pattern_count(&self) -> usize {
+    pub(crate) fn pattern_count(&self) -> usize {
         self.patterns.len()
     }
 
-    pub fn channel_count(&self, kind: Kind) -> usize {
+    pub(crate) fn channel_count(&self, kind: Kind) -> usize {
         self.channels_of_kind(kind).len()
     }
 
     /// Subscribed channels that match `pattern`. Pattern subscriptions do not count.
-    pub fn channels_like(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<&Name> {
+    pub(crate) fn channels_like(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<&Name> {
         let matches_pattern =
             |name: &&Name| pattern.is_none_or(|pattern| glob::matches(pattern, name));
         let mut names: Vec<&Name> =

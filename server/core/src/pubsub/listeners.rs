@@ -42,11 +42,11 @@ impl Observers {
         }
     }
 
-    pub fn tracker_count(&self) -> usize {
+    pub(crate) fn tracker_count(&self) -> usize {
         self.trackers.len()
     }
 
-    pub fn prefix_count(&self) -> usize {
+    pub(crate) fn prefix_count(&self) -> usize {
         self.prefixes.values().map(BTreeMap::len).sum()
     }
 

@@ -31,7 +31,7 @@ pub mod publish;
 pub mod pushes;
 pub mod queues;
 pub mod subscribe;
-pub mod tracked;
+pub(crate) mod tracked;
 pub mod tracking;
 
 use std::collections::VecDeque;
@@ -114,12 +114,12 @@ impl Pubsub {
     }
 
     /// Whether any client of this node has a subscription.
-    pub fn has_subscribers(&self) -> bool {
+    pub(crate) fn has_subscribers(&self) -> bool {
         !self.directory.is_empty()
     }
 
     /// Whether work is left for another turn.
-    pub fn has_rest(&self) -> bool {
+    pub(crate) fn has_rest(&self) -> bool {
         !self.deliveries.is_empty()
             || self.backlog_cleared
             || self.needs_notice_turn
@@ -137,7 +137,7 @@ impl Pubsub {
             && self.unreleased_events.queues.values().all(|queue| queue.is_empty())
     }
 
-    pub fn has_monitors(&self) -> bool {
+    pub(crate) fn has_monitors(&self) -> bool {
         !self.listeners.monitors.is_empty()
     }
 }

@@ -42,7 +42,7 @@ impl Pubsub {
 
     /// Shows a command that is about to run to all monitors. Administrative ones are left out.
     #[inline]
-    pub fn feed_monitors(
+    pub(crate) fn feed_monitors(
         &mut self,
         context: &Context,
         origin: Origin,

@@ -28,23 +28,28 @@ pub(super) struct Pushes {
 }
 
 impl Pushes {
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.outgoing.is_empty() && self.incoming.is_empty()
     }
 
-    pub fn add(&mut self, to: Client, body: PushBody, bytes: usize) {
+    pub(super) fn add(&mut self, to: Client, body: PushBody, bytes: usize) {
         let push = Push { to, body, bytes: bytes + DELIVERY_BYTES_MIN };
         self.outgoing.entry(to.core).or_default().push(push);
     }
 
-    pub fn invalidate(&mut self, tracker: Client, tracking: &Tracking, keys: Option<Arc<[Name]>>) {
+    pub(super) fn invalidate(
+        &mut self,
+        tracker: Client,
+        tracking: &Tracking,
+        keys: Option<Arc<[Name]>>,
+    ) {
         let to = tracking.redirect.map_or(tracker, |(_, target)| target);
         let names = keys.as_deref().unwrap_or_default();
         let bytes = size_of_val(names) + names.iter().map(|key| key.len()).sum::<usize>();
         self.add(to, PushBody::Invalidate { tracker, keys }, bytes);
     }
 
-    pub fn receive(&mut self, from: u16, pushes: Vec<Push>) {
+    pub(super) fn receive(&mut self, from: u16, pushes: Vec<Push>) {
         self.incoming.extend(pushes.into_iter().map(|push| (from, push)));
     }
 }

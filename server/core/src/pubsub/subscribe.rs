@@ -18,7 +18,7 @@ use crate::connection::tunnel::words::{PUSH, SUBSCRIBED, UNSUBSCRIBED};
 use crate::context::Context;
 use crate::mesh::routing::fan_out::{CoreRequest, SubscriptionChange};
 
-pub fn refused_while_subscribed(full_name: &str) -> CommandError {
+pub(crate) fn refused_while_subscribed(full_name: &str) -> CommandError {
     CommandError::from_text(format!(
         "ERR Can't execute '{full_name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
          RESET are allowed in this context"

@@ -57,21 +57,21 @@ impl Entry for TrackedKey {
 }
 
 impl TrackingTable {
-    pub fn new(hasher: Hasher64) -> TrackingTable {
+    pub(super) fn new(hasher: Hasher64) -> TrackingTable {
         TrackingTable { table: Table::new(hasher), items: 0, key_bytes: 0 }
     }
 
-    pub fn key_count(&self) -> usize {
+    pub(super) fn key_count(&self) -> usize {
         self.table.len()
     }
 
     /// Estimated memory. A reader list may be only half full.
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.key_bytes + self.items * 2 * size_of::<Client>()
     }
 
     /// Readers for which `tracks` is false are dropped before a key's list grows.
-    pub fn add(&mut self, key: &[u8], reader: Client, tracks: impl Fn(Client) -> bool) {
+    pub(super) fn add(&mut self, key: &[u8], reader: Client, tracks: impl Fn(Client) -> bool) {
         let hash = self.table.hash(key);
         let Some(TrackedKey(readers)) = self.table.get_mut(hash, key) else {
             self.items += 1;
@@ -91,20 +91,20 @@ impl TrackingTable {
         self.items += clients.len();
     }
 
-    pub fn remove(&mut self, key: &[u8]) -> Option<Readers> {
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Readers> {
         let TrackedKey(readers) = self.table.remove(self.table.hash(key), key)?;
         self.items -= readers.clients.len();
         self.key_bytes -= entry_bytes(key);
         Some(*readers)
     }
 
-    pub fn remove_random(&mut self, random: u64) -> Option<Readers> {
+    pub(crate) fn remove_random(&mut self, random: u64) -> Option<Readers> {
         let key = Name::clone(&self.table.random(random)?.0.key);
         self.remove(&key)
     }
 
     /// Frees up to `max` keys of a discarded table. Returns true once it is empty.
-    pub fn free_slice(&mut self, max: usize) -> bool {
+    pub(crate) fn free_slice(&mut self, max: usize) -> bool {
         self.table.drain_slice(max, drop)
     }
 }

@@ -8,7 +8,7 @@
 use base::limits::GROUP_HEARTBEAT_TICKS;
 
 #[derive(Debug, Default)]
-pub struct Clock {
+pub(super) struct Clock {
     tick_ns: u64,
     /// Ticks so far, and when the last one was.
     pub(crate) ticks: u64,
@@ -24,17 +24,17 @@ pub struct Clock {
 
 impl Clock {
     /// No group is due until [`Clock::set_due`] is called for it.
-    pub fn new(shard_count: usize, tick_ns: u64) -> Clock {
+    pub(super) fn new(shard_count: usize, tick_ns: u64) -> Clock {
         let (applied_tick, due_tick) = (vec![0; shard_count], vec![u64::MAX; shard_count]);
         Clock { tick_ns, ticks_until_wake: 1, applied_tick, due_tick, ..Clock::default() }
     }
 
-    pub fn wake_ns(&self) -> u64 {
+    pub(super) fn wake_ns(&self) -> u64 {
         self.last_tick_ns + self.ticks_until_wake * self.tick_ns
     }
 
     /// Counts the elapsed ticks, excluding the planned wake-up tick.
-    pub fn count_elapsed(&mut self, now_ns: u64) {
+    pub(crate) fn count_elapsed(&mut self, now_ns: u64) {
         if self.ticks_until_wake <= 1 || now_ns < self.last_tick_ns + self.tick_ns {
             return;
         }
@@ -46,14 +46,14 @@ impl Clock {
     }
 
     /// Returns the number of ticks not yet applied to a shard's group, and marks them applied.
-    pub fn take_pending_ticks(&mut self, shard: usize) -> usize {
+    pub(crate) fn take_pending_ticks(&mut self, shard: usize) -> usize {
         let applied_tick = self.applied_tick[shard];
         self.applied_tick[shard] = applied_tick.max(self.ticks);
         self.ticks.saturating_sub(applied_tick) as usize
     }
 
     /// Schedules a shard's group for the tick after `idle_ticks`.
-    pub fn set_due(&mut self, shard: usize, idle_ticks: u64) {
+    pub(crate) fn set_due(&mut self, shard: usize, idle_ticks: u64) {
         self.due_tick[shard] = self.ticks + 1 + idle_ticks;
     }
 

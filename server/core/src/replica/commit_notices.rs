@@ -12,7 +12,7 @@ use replication::buggify::{Point, takes_rare_path};
 use replication::group::Group;
 
 #[derive(Debug, Default)]
-pub struct CommitNotices {
+pub(super) struct CommitNotices {
     /// Per shard: since when its commit index has been unsent.
     since_ns: Vec<Option<u64>>,
     /// Start times and shards, oldest first. An item is stale if its time differs from `since_ns`.
@@ -22,7 +22,7 @@ pub struct CommitNotices {
 }
 
 impl CommitNotices {
-    pub fn new(shard_count: usize) -> CommitNotices {
+    pub(super) fn new(shard_count: usize) -> CommitNotices {
         let (since_ns, refilled_ns) = (vec![None; shard_count], vec![0; shard_count]);
         CommitNotices { since_ns, queue: VecDeque::new(), refilled_ns }
     }
@@ -68,7 +68,7 @@ impl CommitNotices {
         Some(shard)
     }
 
-    pub fn wake_ns(&self) -> Option<u64> {
+    pub(super) fn wake_ns(&self) -> Option<u64> {
         self.queue.front().map(|(since_ns, _)| since_ns + COMMITTED_UNTOLD_NS_MAX)
     }
 }

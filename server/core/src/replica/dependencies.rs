@@ -13,7 +13,7 @@ use crate::mesh::alignment::Floor;
 const STARTUP_LOAD_NS: u64 = 1;
 
 #[derive(Default)]
-pub struct Dependencies {
+pub(crate) struct Dependencies {
     /// Transactions by their index in this shard. Those that are applied move into `required`.
     pub(super) recent: VecDeque<(Index, Arc<Transaction>)>,
     /// By shard: the index that it must have applied.
@@ -32,7 +32,7 @@ pub struct FloorQueries {
 }
 
 impl Dependencies {
-    pub fn recovered(applied: Index) -> Dependencies {
+    pub(crate) fn recovered(applied: Index) -> Dependencies {
         Dependencies {
             loaded_ns: if applied.0 > 0 { STARTUP_LOAD_NS } else { 0 },
             ..Default::default()
@@ -41,7 +41,7 @@ impl Dependencies {
 
     /// Records the transaction of entry `index`, after folding those up to `applied` into
     /// `required`.
-    pub fn push(&mut self, applied: Index, index: Index, transaction: Arc<Transaction>) {
+    pub(crate) fn push(&mut self, applied: Index, index: Index, transaction: Arc<Transaction>) {
         while self.recent.front().is_some_and(|(index, _)| *index <= applied)
             && let Some((_, applied_transaction)) = self.recent.pop_front()
         {
@@ -66,12 +66,12 @@ impl Dependencies {
     }
 
     /// Drops the entries from `from` on, which are aborted or will be delivered again.
-    pub fn truncate(&mut self, from: Index) {
+    pub(crate) fn truncate(&mut self, from: Index) {
         self.recent.truncate(self.recent.partition_point(|(index, _)| *index < from));
     }
 
     /// Called when this node leads all shards, so every transaction is complete.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Dependencies { floor: self.floor, ..Default::default() };
     }
 }
@@ -83,7 +83,7 @@ impl Default for FloorQueries {
 }
 
 impl FloorQueries {
-    pub fn on_load(&mut self, loaded_ns: u64) {
+    pub(crate) fn on_load(&mut self, loaded_ns: u64) {
         self.loaded_ns = self.loaded_ns.max(loaded_ns);
         self.next_query_ns = 0;
     }

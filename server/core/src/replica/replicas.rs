@@ -212,18 +212,18 @@ impl Replicas {
     }
 
     /// Counts the ticks that have passed since the last turn.
-    pub fn count_ticks(&mut self, now_ns: u64) {
+    pub(crate) fn count_ticks(&mut self, now_ns: u64) {
         self.clock.count_elapsed(now_ns);
     }
 
     /// When the next tick or commit notice is due.
-    pub fn next_wake_ns(&self) -> Option<u64> {
+    pub(crate) fn next_wake_ns(&self) -> Option<u64> {
         let tick_ns = self.is_grouped().then(|| self.clock.wake_ns());
         tick_ns.into_iter().chain(self.commit_notices.wake_ns()).min()
     }
 
     /// Whether checkpoints are on their way to other nodes.
-    pub fn is_sending(&self) -> bool {
+    pub(crate) fn is_sending(&self) -> bool {
         self.iter_awake().any(|(_, replica)| !replica.transfers.is_empty())
     }
 

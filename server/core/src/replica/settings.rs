@@ -29,7 +29,7 @@ use crate::metrics::counters::Counter;
 use crate::store::Store;
 
 /// Interval for comparing this node's report with the stored one, and for resending a request.
-pub const REPORT_INTERVAL_NS: u64 = 100_000_000;
+pub(crate) const REPORT_INTERVAL_NS: u64 = 100_000_000;
 /// Requests that wait at a node. Each takes a commit, so more would time out anyway.
 const REQUESTS_MAX: usize = 4096;
 

@@ -73,7 +73,7 @@ pub(super) struct Basis {
     pub password: Option<Bytes>,
 }
 
-pub struct Request {
+pub(crate) struct Request {
     pub requester: Requester,
     pub change: SettingsChange,
     pub(super) id: u64,
@@ -85,18 +85,18 @@ pub struct Request {
 
 impl SettingsExchange {
     /// Whether the leader has submissions to store once shard 0 is back on this core.
-    pub fn has_submissions(&self) -> bool {
+    pub(crate) fn has_submissions(&self) -> bool {
         !self.submissions.is_empty()
     }
 
     /// Whether this node can honour all cluster settings.
-    pub fn are_all_met(&self) -> bool {
+    pub(crate) fn are_all_met(&self) -> bool {
         self.unmet_settings.is_empty()
     }
 
     /// Rejects or tests a joining node that may be unable to honour the cluster's settings. An
     /// archive that this node cannot reach either is not required.
-    pub fn check_joining_node(
+    pub(crate) fn check_joining_node(
         &self,
         context: &Context,
         capabilities: JoinerCapabilities,

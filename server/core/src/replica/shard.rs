@@ -70,7 +70,7 @@ pub(crate) struct ApplyLimit {
 }
 
 impl ApplyLimit {
-    pub const NONE: ApplyLimit = ApplyLimit {
+    pub(crate) const NONE: ApplyLimit = ApplyLimit {
         current: Index(u64::MAX),
         published: Index(u64::MAX),
         is_pinned: false,
@@ -194,7 +194,7 @@ impl Aside {
         self.has_aborted_entries |= from <= self.last_index;
     }
 
-    pub fn into_shard(self) -> Box<Shard> {
+    pub(crate) fn into_shard(self) -> Box<Shard> {
         self.shard
     }
 }

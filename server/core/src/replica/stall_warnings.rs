@@ -34,7 +34,12 @@ pub(super) struct StallWarnings {
 impl StallWarnings {
     /// Periodically tells the watcher which peers share a group with this core, and the other
     /// cores that this one runs.
-    pub fn publish_audience(&mut self, links: &Links, replicas: &Replicas, context: &Context) {
+    pub(crate) fn publish_audience(
+        &mut self,
+        links: &Links,
+        replicas: &Replicas,
+        context: &Context,
+    ) {
         if context.now.mono_ns < self.next_audience_ns {
             return;
         }
@@ -52,7 +57,7 @@ impl StallWarnings {
     }
 
     /// Warns those followers of this core's shards that cannot receive the watcher's notices.
-    pub fn send(&mut self, links: &mut Links, replicas: &Replicas, context: &Context) {
+    pub(super) fn send(&mut self, links: &mut Links, replicas: &Replicas, context: &Context) {
         if context.now.mono_ns < self.next_send_ns {
             return;
         }
@@ -67,12 +72,12 @@ impl StallWarnings {
         }
     }
 
-    pub fn on_received(&mut self, context: &Context, from: NodeId, shard: ShardId) {
+    pub(super) fn on_received(&mut self, context: &Context, from: NodeId, shard: ShardId) {
         self.received.insert(shard.0, (from, context.now.mono_ns + WARNING_TTL_NS));
     }
 
     /// Whether the silence of a shard's leader is expected.
-    pub fn is_stall_expected(&self, context: &Context, leader: NodeId, shard: u16) -> bool {
+    pub(crate) fn is_stall_expected(&self, context: &Context, leader: NodeId, shard: u16) -> bool {
         self.received
             .get(&shard)
             .is_some_and(|(from, until_ns)| *from == leader && context.now.mono_ns < *until_ns)

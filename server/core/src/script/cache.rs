@@ -63,7 +63,7 @@ impl RunHints {
 
     /// Sets `roams` after three runs in a row that used undeclared shards. Eight runs without clear
     /// it.
-    pub fn record_run(&mut self, used_undeclared: bool) {
+    pub(crate) fn record_run(&mut self, used_undeclared: bool) {
         self.undeclared_score = if used_undeclared {
             (self.undeclared_score + 4).min(16)
         } else {
@@ -87,7 +87,7 @@ impl Cache {
     }
 
     /// Whether a load or flush has happened since the last call.
-    pub fn take_changed(&mut self) -> bool {
+    pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::replace(&mut self.reported_position, self.position) != self.position
     }
 

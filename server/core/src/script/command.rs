@@ -30,7 +30,7 @@ impl Scripts {
     }
 
     /// A follower caches the scripts that it proxies: the leader may fail before sharing them.
-    pub fn cache_forwarded_script(
+    pub(crate) fn cache_forwarded_script(
         &mut self,
         context: &mut Context,
         leader: Option<NodeId>,

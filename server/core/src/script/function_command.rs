@@ -32,7 +32,7 @@ impl Scripts {
     ///
     /// Cluster clients send a change to each master, and the ports of a node's cores share their
     /// libraries. So a change that `may_repeat` is no error if it is already applied.
-    pub fn function_command(
+    pub(crate) fn function_command(
         &mut self,
         context: &Context,
         fan_outs: &mut FanOuts,
@@ -57,7 +57,7 @@ impl Scripts {
     }
 
     /// FUNCTION STATS names the call that has run longest.
-    pub fn write_stats(&self, reply: &mut Reply<'_>, responses: &[CoreResponse]) {
+    pub(crate) fn write_stats(&self, reply: &mut Reply<'_>, responses: &[CoreResponse]) {
         let running = responses.iter().filter_map(|answer| match answer {
             CoreResponse::Function(running) => Some(running),
             _ => None,

@@ -18,7 +18,7 @@ use crate::mesh::scripts::Flags;
 pub(super) const NOT_FOUND: CommandError = CommandError::new("ERR Function not found");
 
 #[derive(Default)]
-pub struct Libraries {
+pub(super) struct Libraries {
     pub(super) records: Table,
     /// Keyed by lowercase name.
     functions: BTreeMap<Vec<u8>, Callable>,
@@ -26,7 +26,7 @@ pub struct Libraries {
     pub(super) retired: Vec<Function>,
 }
 
-pub struct Callable {
+pub(super) struct Callable {
     pub name: Bytes,
     pub library: Bytes,
     pub flags: Flags,
@@ -36,24 +36,24 @@ pub struct Callable {
 
 impl Libraries {
     /// The text of a function's library.
-    pub fn source(&self, function: &[u8]) -> Option<&[u8]> {
+    pub(super) fn source(&self, function: &[u8]) -> Option<&[u8]> {
         Some(Library::decode(self.records.get(&self.get(function)?.library)?)?.source)
     }
 
-    pub fn function_count(&self) -> usize {
+    pub(crate) fn function_count(&self) -> usize {
         self.functions.len()
     }
 
-    pub fn get(&self, name: &[u8]) -> Option<&Callable> {
+    pub(super) fn get(&self, name: &[u8]) -> Option<&Callable> {
         self.functions.get(&lower_case(name)[..])
     }
 
-    pub fn get_mut(&mut self, name: &[u8]) -> Option<&mut Callable> {
+    pub(super) fn get_mut(&mut self, name: &[u8]) -> Option<&mut Callable> {
         self.functions.get_mut(&lower_case(name)[..])
     }
 
     /// Synchronizes with `records`. Unchanged libraries keep their state.
-    pub fn follow(&mut self, records: &Records) {
+    pub(super) fn follow(&mut self, records: &Records) {
         let new = records.table(Section::Libraries);
         if Arc::ptr_eq(new, &self.records) {
             return;

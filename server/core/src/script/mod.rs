@@ -11,7 +11,7 @@ pub mod command;
 mod function_command;
 mod libraries;
 pub mod log;
-pub mod sharing;
+pub(crate) mod sharing;
 pub mod source;
 pub mod top_level;
 
@@ -87,7 +87,11 @@ impl Scripts {
     }
 
     /// Protects a script that runs on another core from eviction here. Returns its hints.
-    pub fn mark_used(&mut self, spec: &CommandSpec, args: Args<'_>) -> Option<&mut RunHints> {
+    pub(crate) fn mark_used(
+        &mut self,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> Option<&mut RunHints> {
         if calls_function(spec) {
             return self.libraries.get_mut(args.at(1)).map(|entry| &mut entry.habits);
         }
@@ -103,7 +107,7 @@ impl Scripts {
     }
 
     /// Whether a command is a script with the `no-writes` flag.
-    pub fn only_reads(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+    pub(crate) fn only_reads(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         spec.is_script()
             && match self.find(spec, args) {
                 Some((flags, _)) => flags.no_writes,
@@ -111,7 +115,7 @@ impl Scripts {
             }
     }
 
-    pub fn new_job(&mut self, db: u16, is_out_of_memory: bool) -> Box<Job> {
+    pub(crate) fn new_job(&mut self, db: u16, is_out_of_memory: bool) -> Box<Job> {
         let mut job = self.spare_job.take().unwrap_or_default();
         job.db = db;
         job.lacks_memory = is_out_of_memory;
@@ -176,7 +180,7 @@ impl Scripts {
     }
 
     /// Updates the hints of the script that a job ran last.
-    pub fn learn(&mut self, job: &Job, update: impl FnOnce(&mut RunHints)) {
+    pub(crate) fn learn(&mut self, job: &Job, update: impl FnOnce(&mut RunHints)) {
         let hints = job.callee.as_ref().and_then(|callee| match callee {
             Callee::Script(sha) => Some(&mut self.cache.get_mut(sha)?.habits),
             Callee::Function(name) => Some(&mut self.libraries.get_mut(name)?.habits),
@@ -222,7 +226,7 @@ impl Scripts {
     }
 
     /// Applies a cache update, from any core.
-    pub fn on_news(&mut self, context: &mut Context, update: ScriptMessage) {
+    pub(crate) fn on_news(&mut self, context: &mut Context, update: ScriptMessage) {
         self.is_active = true;
         match update {
             ScriptMessage::Cached { script, load } => {
@@ -255,7 +259,7 @@ impl Scripts {
     }
 
     /// Script statistics for INFO.
-    pub fn figures(&self, context: &Context, jobs: &LongJobs) -> ScriptStats {
+    pub(crate) fn figures(&self, context: &Context, jobs: &LongJobs) -> ScriptStats {
         ScriptStats {
             cached: self.cache.count(),
             cached_bytes: self.cache.bytes,
@@ -274,7 +278,7 @@ impl Scripts {
         }
     }
 
-    pub fn reset_figures(&mut self) {
+    pub(crate) fn reset_figures(&mut self) {
         self.cache.evicted = 0;
         self.undone_jobs = 0;
     }

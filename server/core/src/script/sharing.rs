@@ -62,7 +62,7 @@ impl Peer {
 }
 
 impl Sharing {
-    pub fn retain_peers(&mut self, is_member: impl Fn(NodeId) -> bool) {
+    pub(crate) fn retain_peers(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.peers.retain(|node, _| is_member(*node));
     }
 }
@@ -70,7 +70,7 @@ impl Sharing {
 impl Scripts {
     /// The next message for a linked node. `relays`: it also gets the scripts of third nodes, in
     /// case its link to them is cut.
-    pub fn next_sharing_message(
+    pub(crate) fn next_sharing_message(
         &mut self,
         context: &Context,
         (node, start): (NodeId, StartId),
@@ -133,7 +133,7 @@ impl Scripts {
     }
 
     /// Handles a message from another node. Returns the receipt to send, if any.
-    pub fn on_sharing_message(
+    pub(crate) fn on_sharing_message(
         &mut self,
         context: &mut Context,
         from: NodeId,
@@ -168,7 +168,7 @@ impl Scripts {
     }
 
     /// Whether a new leader may still lack scripts that this node's clients rely on.
-    pub fn has_unsent_to_leader(&mut self, leader: Option<NodeId>) -> bool {
+    pub(crate) fn has_unsent_to_leader(&mut self, leader: Option<NodeId>) -> bool {
         self.note_leader(leader);
         let Some((leader, position)) = self.sharing.leader_target else { return false };
         let peer = self.sharing.peers.get(&leader);

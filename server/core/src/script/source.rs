@@ -17,7 +17,7 @@ pub fn count_keys(args: Args<'_>, parse_error: CommandError) -> Result<usize, Co
 }
 
 /// Parses a script's SHA-1 digest, ignoring case.
-pub fn parse_sha(digest: &[u8]) -> Option<Sha> {
+pub(crate) fn parse_sha(digest: &[u8]) -> Option<Sha> {
     let mut sha = Sha::try_from(digest).ok()?;
     sha.make_ascii_lowercase();
     Some(sha)
@@ -32,7 +32,7 @@ pub fn compile(sha: Sha, source: &[u8]) -> Result<Script, CommandError> {
 }
 
 /// The body keeps the shebang's newline, so that line numbers stay correct.
-pub fn split_shebang(source: &[u8]) -> Result<(Flags, &[u8]), CommandError> {
+pub(crate) fn split_shebang(source: &[u8]) -> Result<(Flags, &[u8]), CommandError> {
     if !source.starts_with(b"#!") {
         return Ok((Flags::default(), source));
     }

@@ -20,11 +20,11 @@ pub(super) struct TopLevelHost<'a> {
 }
 
 impl<'a> TopLevelHost<'a> {
-    pub fn new(context: &'a Context, log: &'a mut Log) -> TopLevelHost<'a> {
+    pub(super) fn new(context: &'a Context, log: &'a mut Log) -> TopLevelHost<'a> {
         TopLevelHost { context, log, timer: Timer::new(0) }
     }
 
-    pub fn run(
+    pub(super) fn run(
         &mut self,
         sandbox: &mut Sandbox,
         source: &[u8],

@@ -73,19 +73,19 @@ pub(crate) enum Collected {
 }
 
 impl Loan {
-    pub fn from_message(shards: Vec<Box<Shard>>) -> Loan {
+    pub(crate) fn from_message(shards: Vec<Box<Shard>>) -> Loan {
         Loan(shards)
     }
 
-    pub fn into_message(self) -> Vec<Box<Shard>> {
+    pub(crate) fn into_message(self) -> Vec<Box<Shard>> {
         self.0
     }
 
-    pub fn from_worker(shards: &mut Shards) -> Loan {
+    pub(crate) fn from_worker(shards: &mut Shards) -> Loan {
         Loan((0..shards.count()).filter_map(|shard| shards.take(shard)).collect())
     }
 
-    pub fn into_worker(self, store: &Store) -> Shards {
+    pub(crate) fn into_worker(self, store: &Store) -> Shards {
         let mut shards = Shards::new(store.shards.count(), store.shards.hasher());
         shards.has_slot_cursors = store.shards.has_slot_cursors;
         shards.lead_history.clone_from(&store.shards.lead_history);
@@ -95,24 +95,24 @@ impl Loan {
         shards
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn ids(&self) -> ShardSet {
+    pub(crate) fn ids(&self) -> ShardSet {
         self.iter().map(Shard::id).collect()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Shard> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Shard> {
         self.0.iter().map(Box::as_ref)
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
         self.0.iter_mut().map(Box::as_mut)
     }
 
     /// Moves the shards that pass a test to a loan of their own.
-    pub fn split_off(&mut self, mut passes: impl FnMut(&Shard) -> bool) -> Loan {
+    pub(crate) fn split_off(&mut self, mut passes: impl FnMut(&Shard) -> bool) -> Loan {
         Loan(self.0.extract_if(.., |shard| passes(shard)).collect())
     }
 }
@@ -124,34 +124,34 @@ impl Custody {
         Custody { is_lent, recalled, reserved, deposits, collecting, aligning }
     }
 
-    pub fn is_lent(&self, shard: u16) -> bool {
+    pub(crate) fn is_lent(&self, shard: u16) -> bool {
         self.is_lent[usize::from(shard)]
     }
 
     /// Asks a long job that holds this shard to give it back.
-    pub fn recall(&mut self, shard: u16) {
+    pub(crate) fn recall(&mut self, shard: u16) {
         add_shard(&mut self.recalled, shard);
     }
 
-    pub fn take_recalled(&mut self) -> ShardSet {
+    pub(crate) fn take_recalled(&mut self) -> ShardSet {
         std::mem::take(&mut self.recalled)
     }
 
     #[inline]
-    pub fn reserved(&self) -> &[u16] {
+    pub(crate) fn reserved(&self) -> &[u16] {
         &self.reserved
     }
 
-    pub fn reserve(&mut self, shard: u16) {
+    pub(crate) fn reserve(&mut self, shard: u16) {
         add_shard(&mut self.reserved, shard);
     }
 
-    pub fn take_reserved(&mut self) -> ShardSet {
+    pub(crate) fn take_reserved(&mut self) -> ShardSet {
         std::mem::take(&mut self.reserved)
     }
 
     /// Keeps a loan, together with any that the holder has deposited before.
-    pub fn deposit(&mut self, holder: Holder, loan: Loan) {
+    pub(crate) fn deposit(&mut self, holder: Holder, loan: Loan) {
         match self.deposits.iter_mut().find(|(other, _)| *other == holder) {
             Some((_, deposited)) => deposited.0.extend(loan.0),
             None if loan.is_empty() => {}
@@ -160,23 +160,23 @@ impl Custody {
     }
 
     /// The loan is empty if the holder has deposited none.
-    pub fn withdraw(&mut self, holder: Holder) -> Loan {
+    pub(crate) fn withdraw(&mut self, holder: Holder) -> Loan {
         let position = self.deposits.iter().position(|(other, _)| *other == holder);
         position.map(|position| self.deposits.swap_remove(position).1).unwrap_or_default()
     }
 
     #[inline]
-    pub fn has_deposit(&self, holder: Holder) -> bool {
+    pub(crate) fn has_deposit(&self, holder: Holder) -> bool {
         self.deposits.iter().any(|(other, _)| *other == holder)
     }
 
-    pub fn deposited(&self, holder: Holder) -> impl Iterator<Item = &Shard> {
+    pub(crate) fn deposited(&self, holder: Holder) -> impl Iterator<Item = &Shard> {
         let deposits = self.deposits.iter().filter(move |(other, _)| *other == holder);
         deposits.flat_map(|(_, loan)| loan.iter())
     }
 
     /// Collects the shards of a trip that has sent this many claims.
-    pub fn begin_collecting(
+    pub(crate) fn begin_collecting(
         &mut self,
         gather: Box<Gather>,
         pending_claims: usize,
@@ -189,7 +189,7 @@ impl Custody {
 
     /// The first time at which a trip gives up.
     #[inline]
-    pub fn next_give_up_ns(&self) -> Option<u64> {
+    pub(crate) fn next_give_up_ns(&self) -> Option<u64> {
         if self.collecting.is_empty() {
             return None;
         }
@@ -197,18 +197,18 @@ impl Custody {
     }
 
     /// Ends a trip that has waited too long, as if a claim had been refused.
-    pub fn take_overdue(&mut self, now_ns: u64) -> Option<Box<Gather>> {
+    pub(crate) fn take_overdue(&mut self, now_ns: u64) -> Option<Box<Gather>> {
         let is_overdue = |it: &&mut Collecting| it.give_up_ns().is_some_and(|at| at <= now_ns);
         let mut gather = self.collecting.values_mut().find(is_overdue)?.gather.take()?;
         gather.is_turned_back = true;
         Some(gather)
     }
 
-    pub fn is_collecting(&self, trip: u64) -> bool {
+    pub(crate) fn is_collecting(&self, trip: u64) -> bool {
         self.collecting.contains_key(&trip)
     }
 
-    pub fn collect(&mut self, trip: u64, grant: Grant) -> Collected {
+    pub(crate) fn collect(&mut self, trip: u64, grant: Grant) -> Collected {
         let collecting = self.collecting.get_mut(&trip).expect("a trip awaits all its claims");
         collecting.pending_claims -= 1;
         let (is_answered, mut result) = (collecting.pending_claims == 0, Collected::Incomplete);
@@ -229,26 +229,26 @@ impl Custody {
     }
 
     /// Keeps a follower's trip until the end of the turn, when more entries may have come.
-    pub fn keep_aligning(&mut self, gather: Box<Gather>) {
+    pub(crate) fn keep_aligning(&mut self, gather: Box<Gather>) {
         self.aligning.push(gather);
     }
 
     #[inline]
-    pub fn has_aligning(&self) -> bool {
+    pub(crate) fn has_aligning(&self) -> bool {
         !self.aligning.is_empty()
     }
 
-    pub fn take_aligning(&mut self) -> Vec<Box<Gather>> {
+    pub(crate) fn take_aligning(&mut self) -> Vec<Box<Gather>> {
         std::mem::take(&mut self.aligning)
     }
 
     /// Whether no claim is unanswered, and no shard is reserved or deposited.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.collecting.is_empty() && self.reserved.is_empty() && self.deposits.is_empty()
     }
 
     /// The shards that are kept here, except those of holders that no longer exist.
-    pub fn shards(&self, exists: impl Fn(Holder) -> bool) -> impl Iterator<Item = &Shard> {
+    pub(crate) fn shards(&self, exists: impl Fn(Holder) -> bool) -> impl Iterator<Item = &Shard> {
         let collecting = self.collecting.values().filter_map(|it| it.gather.as_ref());
         let gathered = collecting.chain(&self.aligning).flat_map(|gather| &gather.collected);
         let deposits = self.deposits.iter().filter(move |(holder, _)| exists(*holder));

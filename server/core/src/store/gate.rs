@@ -81,7 +81,7 @@ impl Gate {
 
     /// As [`Gate::wait`], for the reply to another core's client. Returns false if no batch is in
     /// flight, so that the reply can be sent immediately.
-    pub fn wait_with_answer(
+    pub(crate) fn wait_with_answer(
         &mut self,
         destination: Destination,
         (conn, ticket): (ConnId, u64),
@@ -119,7 +119,7 @@ impl Gate {
     }
 
     /// Records an entry that was appended to the log at `lsn`.
-    pub fn add_entry(&mut self, shard: u16, index: u64, lsn: Lsn) {
+    pub(crate) fn add_entry(&mut self, shard: u16, index: u64, lsn: Lsn) {
         self.open.entries.push((shard, index));
         self.open.lsn = lsn;
     }
@@ -138,7 +138,7 @@ impl Gate {
     }
 
     /// Ends the turn's batch while an entry stays open. The waiters move on to that entry's batch.
-    pub fn close_without_waiters(&mut self) {
+    pub(crate) fn close_without_waiters(&mut self) {
         let Batch { entries, fences, waiters, answers, .. } = &mut self.open;
         if !waiters.is_empty() || !answers.is_empty() {
             fences.extend_from_slice(entries);
@@ -159,7 +159,11 @@ impl Gate {
 
     /// Collects the waiters of every durable batch that is fully released. `released` gives a
     /// shard's highest released index.
-    pub fn tell_released(&mut self, to_notify: &mut Vec<Waiter>, released: impl Fn(u16) -> u64) {
+    pub(crate) fn tell_released(
+        &mut self,
+        to_notify: &mut Vec<Waiter>,
+        released: impl Fn(u16) -> u64,
+    ) {
         let mut position = 0;
         while let Some(batch) = self.durable.get(position) {
             let mut required = batch.entries.iter().chain(&batch.fences);
@@ -180,7 +184,11 @@ impl Gate {
     }
 
     /// Notifies the waiters of all closed batches, durable or not, after `release` for each entry.
-    pub fn tell_all(&mut self, to_notify: &mut Vec<Waiter>, mut release: impl FnMut(u16, u64)) {
+    pub(crate) fn tell_all(
+        &mut self,
+        to_notify: &mut Vec<Waiter>,
+        mut release: impl FnMut(u16, u64),
+    ) {
         for batch in self.durable.iter_mut().chain(&mut self.closed) {
             if std::mem::replace(&mut batch.is_notified, true) {
                 continue;
@@ -192,14 +200,14 @@ impl Gate {
     }
 
     /// Drops all batches, whose waiters will not be notified.
-    pub fn forget_all(&mut self) {
+    pub(crate) fn forget_all(&mut self) {
         self.news.push(BatchEvent::AllDropped);
         *self = Gate { news: std::mem::take(&mut self.news), ..Gate::default() };
     }
 
     /// Drops a shard's entries after `released`, which may never commit. Returns the waiters on
     /// other cores that may depend on them. Local connections track their own fences.
-    pub fn forget_shard(&mut self, shard: u16, released: u64) -> Vec<Waiter> {
+    pub(crate) fn forget_shard(&mut self, shard: u16, released: u64) -> Vec<Waiter> {
         let is_lost = |entry: &(u16, u64)| entry.0 == shard && entry.1 > released;
         let mut in_doubt = Vec::new();
         for batch in self.durable.iter_mut().chain(&mut self.closed) {

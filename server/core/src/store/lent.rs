@@ -7,7 +7,7 @@ use engine::limits::DATABASE_COUNT;
 
 /// A shard's statistics for INFO.
 #[derive(Clone, Debug, Default)]
-pub struct ShardSummary {
+pub(crate) struct ShardSummary {
     pub stats: ShardStats,
     pub effect_bytes: u64,
     pub unfreed: usize,
@@ -19,7 +19,7 @@ pub struct ShardSummary {
 }
 
 impl ShardSummary {
-    pub fn of(shard: &Shard) -> ShardSummary {
+    pub(crate) fn of(shard: &Shard) -> ShardSummary {
         let database = |db| {
             let database = shard.database(db as u16);
             (database.len(), database.volatile(), database.table_bytes() as u64)

@@ -13,7 +13,7 @@ pub(crate) mod custody;
 pub mod entries;
 pub mod gate;
 pub mod keys;
-pub mod lent;
+pub(crate) mod lent;
 pub mod reserved;
 mod scheduler;
 pub mod shortage;

@@ -62,7 +62,7 @@ enum Route {
 impl LogScheduler {
     /// Starts the log's operations that are due. `needs_own_log`: the journal must not be used.
     #[inline]
-    pub fn start_operations(
+    pub(crate) fn start_operations(
         &mut self,
         context: &mut Context,
         log: &mut LogWriter,
@@ -77,31 +77,31 @@ impl LogScheduler {
     }
 
     /// Whether new records may leave in another core's write. True before this core's first write.
-    pub fn may_use_journal(&self) -> bool {
+    pub(crate) fn may_use_journal(&self) -> bool {
         self.device.as_ref().is_none_or(|device| device.as_ref().is_some_and(|it| it.is_limited()))
     }
 
-    pub fn set_stand_in(&mut self, core: Option<u16>) {
+    pub(crate) fn set_stand_in(&mut self, core: Option<u16>) {
         self.stand_in = core;
     }
 
     /// Makes this turn look for records of other cores in the journal.
-    pub fn request_journal_write(&mut self) {
+    pub(crate) fn request_journal_write(&mut self) {
         self.journal_due_ns = Some(0);
     }
 
     /// Whether the journal has records that the own log lacks.
-    pub fn depends_on_journal(&self) -> bool {
+    pub(crate) fn depends_on_journal(&self) -> bool {
         self.last_journaled.is_some()
     }
 
     /// Makes this turn write the journaled records to the own log, for a reader of that.
-    pub fn request_flush(&mut self) {
+    pub(crate) fn request_flush(&mut self) {
         self.flush_at_ns = 0;
     }
 
     #[inline]
-    pub fn wake_ns(&self, now_ns: u64) -> Option<u64> {
+    pub(crate) fn wake_ns(&self, now_ns: u64) -> Option<u64> {
         if !self.is_sharing() {
             return None;
         }
@@ -114,7 +114,7 @@ impl LogScheduler {
 
     /// Handles the end of a journal write, and notifies the cores whose records it has. Returns
     /// this core's durable LSN.
-    pub fn on_journal_written(
+    pub(crate) fn on_journal_written(
         &mut self,
         context: &mut Context,
         log: &mut LogWriter,

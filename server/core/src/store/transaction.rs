@@ -57,7 +57,7 @@ impl Transactions {
     }
 
     /// Discards the open transactions.
-    pub fn forget_open(&mut self) {
+    pub(crate) fn forget_open(&mut self) {
         self.open.fill(None);
         self.linked.clear();
     }

@@ -6,11 +6,11 @@ use crate::limits::BYTES_PER_TICK;
 use crate::stack::{At, Value};
 use crate::state::{Exit, Frame, Native};
 
-pub type Functions = &'static [(&'static CStr, Native)];
-pub type Results = Result<At, Exit>;
+pub(super) type Functions = &'static [(&'static CStr, Native)];
+pub(super) type Results = Result<At, Exit>;
 
 impl<'a> Frame<'a> {
-    pub fn bad_argument(&self, at: At, why: &str) -> Exit {
+    pub(crate) fn bad_argument(&self, at: At, why: &str) -> Exit {
         format!("bad argument #{at} to '{}' ({why})", self.name.to_string_lossy()).into()
     }
 
@@ -19,11 +19,11 @@ impl<'a> Frame<'a> {
         self.bad_argument(at, &format!("{kind} expected, got {found}"))
     }
 
-    pub fn number(&self, at: At) -> Result<f64, Exit> {
+    pub(crate) fn number(&self, at: At) -> Result<f64, Exit> {
         self.stack.to_number(at).ok_or_else(|| self.expected(at, "number"))
     }
 
-    pub fn integer_or(&self, at: At, default: i64) -> Result<i64, Exit> {
+    pub(crate) fn integer_or(&self, at: At, default: i64) -> Result<i64, Exit> {
         if self.stack.argument(at) == Value::Nil {
             Ok(default)
         } else {
@@ -31,13 +31,13 @@ impl<'a> Frame<'a> {
         }
     }
 
-    pub fn bytes(&mut self, at: At) -> Result<&'a [u8], Exit> {
+    pub(crate) fn bytes(&mut self, at: At) -> Result<&'a [u8], Exit> {
         let bytes = self.stack.coerce_to_bytes(at).ok_or_else(|| self.expected(at, "string"))?;
         self.spend((bytes.len() / BYTES_PER_TICK) as i32);
         Ok(bytes)
     }
 
-    pub fn append(&self, out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Exit> {
+    pub(crate) fn append(&self, out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Exit> {
         self.check_room(out.len() + bytes.len())?;
         self.spend((bytes.len() / BYTES_PER_TICK) as i32);
         out.extend_from_slice(bytes);
@@ -45,7 +45,7 @@ impl<'a> Frame<'a> {
     }
 
     /// Pushes one result.
-    pub fn return_value(&mut self, value: Value<'_>) -> Results {
+    pub(crate) fn return_value(&mut self, value: Value<'_>) -> Results {
         if let Value::Bytes(bytes) = value {
             self.check_room(bytes.len())?;
         }

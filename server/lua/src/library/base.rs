@@ -8,7 +8,7 @@ use crate::stack::{Bytecode, Value};
 use crate::state::Frame;
 use crate::wording;
 
-pub static FUNCTIONS: Functions = &[
+pub(crate) static FUNCTIONS: Functions = &[
     (c"clock", clock),
     (c"collectgarbage", collectgarbage),
     // Redis loads no binary code either, so only the signature is of any use.

@@ -4,7 +4,7 @@ use super::arguments::{Functions, Results};
 use crate::stack::{At, Value};
 use crate::state::{Exit, Frame};
 
-pub static FUNCTIONS: Functions = &[
+pub(crate) static FUNCTIONS: Functions = &[
     (c"tobit", |frame| push_result(frame, bits(frame, 1)?)),
     (c"bnot", |frame| push_result(frame, !bits(frame, 1)?)),
     (c"bswap", |frame| push_result(frame, bits(frame, 1)?.swap_bytes())),

@@ -15,7 +15,7 @@ use crate::wording::with_number;
 
 const INT_MAX: i64 = i32::MAX as i64;
 
-pub static FUNCTIONS: Functions = &[
+pub(crate) static FUNCTIONS: Functions = &[
     (c"encode", encode),
     (c"decode", decode),
     (c"encode_max_depth", |frame| {

@@ -10,9 +10,9 @@ use crate::stack::Value;
 use crate::state::{Exit, Frame};
 
 /// The field of a metatable that keeps an empty table an array.
-pub const ARRAY_MARK: &CStr = c"__is_cjson_array";
+pub(crate) const ARRAY_MARK: &CStr = c"__is_cjson_array";
 
-pub fn decode(frame: &mut Frame<'_>) -> Results {
+pub(super) fn decode(frame: &mut Frame<'_>) -> Results {
     if frame.stack.arguments() != 1 {
         return Err(frame.bad_argument(1, "expected 1 argument"));
     }

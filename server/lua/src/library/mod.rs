@@ -6,14 +6,14 @@ mod bit;
 mod json;
 mod json_reader;
 mod msgpack;
-pub mod redis;
+pub(crate) mod redis;
 mod structs;
 
 use std::ffi::CStr;
 
-pub const PRELUDE: &str = concat!(include_str!("prelude.lua"), include_str!("opener.lua"));
+pub(crate) const PRELUDE: &str = concat!(include_str!("prelude.lua"), include_str!("opener.lua"));
 
-pub static LIBRARIES: &[(&CStr, arguments::Functions)] = &[
+pub(crate) static LIBRARIES: &[(&CStr, arguments::Functions)] = &[
     (c"base", base::FUNCTIONS),
     (c"bit", bit::FUNCTIONS),
     (c"cjson", json::FUNCTIONS),

@@ -6,7 +6,7 @@ use crate::replies::shape_of;
 use crate::stack::{At, Value};
 use crate::state::{Exit, Frame};
 
-pub static FUNCTIONS: Functions = &[
+pub(crate) static FUNCTIONS: Functions = &[
     (c"pack", pack),
     (c"unpack", |frame| unpack(frame, 0, 0)),
     (c"unpack_one", |frame| unpack(frame, 1, frame.integer_or(2, 0)?)),

@@ -12,7 +12,7 @@ use crate::replies::{push_reply, push_wrapped, trim_line_ends};
 use crate::stack::Value;
 use crate::state::{Exit, Frame};
 
-pub static FUNCTIONS: Functions = &[
+pub(crate) static FUNCTIONS: Functions = &[
     (c"call", call),
     (c"pcall", pcall),
     (c"error_reply", error_reply),

@@ -5,7 +5,7 @@ use crate::limits::RESULTS_MAX;
 use crate::stack::Value;
 use crate::state::{Exit, Frame};
 
-pub static FUNCTIONS: Functions = &[(c"pack", pack), (c"unpack", unpack), (c"size", size)];
+pub(crate) static FUNCTIONS: Functions = &[(c"pack", pack), (c"unpack", unpack), (c"size", size)];
 
 const INTEGER_BYTES_MAX: usize = 32;
 

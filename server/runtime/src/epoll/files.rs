@@ -20,7 +20,7 @@ use crate::limits::FILE_STACK_BYTES;
 use crate::processors;
 use crate::token::{Completion, Token};
 
-pub struct FileThreads {
+pub(super) struct FileThreads {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -52,7 +52,7 @@ struct Request {
 unsafe impl Send for Request {}
 
 impl FileThreads {
-    pub fn new() -> Result<FileThreads, Errno> {
+    pub(super) fn new() -> Result<FileThreads, Errno> {
         let shared = Shared {
             calls: Mutex::default(),
             work_available: Condvar::new(),
@@ -63,7 +63,7 @@ impl FileThreads {
     }
 
     /// The eventfd that signals results. It need not be read.
-    pub fn event(&self) -> BorrowedFd<'_> {
+    pub(super) fn event(&self) -> BorrowedFd<'_> {
         self.shared.event.as_fd()
     }
 
@@ -72,7 +72,7 @@ impl FileThreads {
     /// # Safety
     /// What the call points at stays in place, unchanged, until its completion was taken
     /// or this value was dropped.
-    pub unsafe fn submit(&mut self, call: FileCall, token: Token) -> bool {
+    pub(super) unsafe fn submit(&mut self, call: FileCall, token: Token) -> bool {
         let mut calls = lock(&self.shared.calls);
         calls.waiting.push_back(Request { call, token });
         let has_thread = calls.waiting.len() <= calls.idle_threads;
@@ -92,7 +92,7 @@ impl FileThreads {
         true
     }
 
-    pub fn take_done(&self, into: &mut VecDeque<Completion>) {
+    pub(crate) fn take_done(&self, into: &mut VecDeque<Completion>) {
         into.extend(lock(&self.shared.done).drain(..));
     }
 

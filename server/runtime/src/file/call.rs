@@ -125,7 +125,7 @@ impl FileCall {
     /// # Safety
     /// All addresses in the call are valid: paths up to their zero bytes, bytes for their
     /// length.
-    pub unsafe fn perform(self) -> Result<u32, OsError> {
+    pub(crate) unsafe fn perform(self) -> Result<u32, OsError> {
         // SAFETY: the caller's promise; descriptors that are closed are refused by the kernel.
         let result = unsafe {
             match self {

@@ -151,7 +151,7 @@ impl Prepare {
         }
     }
 
-    pub fn end_pacing(&mut self) {
+    pub(crate) fn end_pacing(&mut self) {
         self.pace.within_bytes = 0;
     }
 

@@ -28,7 +28,7 @@ const FREE_SPACE_FACTOR_MIN: u64 = 4;
 const REMOVAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Call before unlinking: the thread keeps the file open, so the unlink frees nothing.
-pub fn free_gradually(directory: BorrowedFd<'_>, name: &CStr) {
+pub(crate) fn free_gradually(directory: BorrowedFd<'_>, name: &CStr) {
     static THREAD: LazyLock<SyncSender<(File, File)>> = LazyLock::new(|| {
         let (sender, files) = sync_channel(WAITING_MAX);
         let run = move || {

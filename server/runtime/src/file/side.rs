@@ -35,7 +35,7 @@ pub enum SideOperation<B> {
 }
 
 /// An operation in flight. Owns the memory that its call references.
-pub enum SidePending<B> {
+pub(super) enum SidePending<B> {
     Create { name: CString },
     Write { file: RawFd, offset: u64, buffer: B, len: u32, done_bytes: u32 },
     Sync { file: RawFd },
@@ -44,7 +44,7 @@ pub enum SidePending<B> {
     Remove { name: CString },
 }
 
-pub struct SideFile {
+pub(super) struct SideFile {
     path: PathBuf,
     directory: OwnedFd,
     direct: bool,
@@ -55,7 +55,7 @@ pub struct SideFile {
 }
 
 impl SideFile {
-    pub fn new(path: PathBuf, directory: OwnedFd, direct: bool) -> Self {
+    pub(super) fn new(path: PathBuf, directory: OwnedFd, direct: bool) -> Self {
         Self { path, directory, direct, file: None, in_flight: false }
     }
 
@@ -71,7 +71,7 @@ impl SideFile {
     }
 
     /// Starts an operation, or fails at once.
-    pub fn begin<B: LogBuffer>(
+    pub(super) fn begin<B: LogBuffer>(
         &mut self,
         operation: SideOperation<B>,
     ) -> Result<SidePending<B>, OsError> {
@@ -110,7 +110,7 @@ impl SideFile {
     }
 
     /// The operation's next system call.
-    pub fn call<B: LogBuffer>(&self, pending: &SidePending<B>) -> FileCall {
+    pub(super) fn call<B: LogBuffer>(&self, pending: &SidePending<B>) -> FileCall {
         let directory = self.directory.as_raw_fd();
         match pending {
             SidePending::Create { name } => {
@@ -133,7 +133,7 @@ impl SideFile {
     }
 
     /// Handles a call's result. `None` if the operation needs another call.
-    pub fn advance<B>(
+    pub(super) fn advance<B>(
         &mut self,
         pending: &mut SidePending<B>,
         result: Result<u32, OsError>,

@@ -18,14 +18,14 @@ use crate::limits::OPEN_SEGMENTS_MAX;
 use crate::shared::CoreId;
 use crate::threads::start;
 
-pub const BLOCK: usize = 4096;
+pub(super) const BLOCK: usize = 4096;
 const SIZE: u64 = 3 << 20;
 
 /// The id for operations without one.
-pub const SIDE: u64 = u64::MAX;
+pub(crate) const SIDE: u64 = u64::MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub(super) enum Order {
     OneByOne,
     AllAtOnce,
     /// One by one, and the core stops in the turn that asks for the last.
@@ -33,7 +33,7 @@ pub enum Order {
 }
 
 /// An operation's number, and how it ended.
-pub type Ended = (u64, Result<(), OsError>);
+pub(super) type Ended = (u64, Result<(), OsError>);
 
 /// Carries out operations and reports what came back.
 struct Writer {
@@ -100,7 +100,7 @@ impl Drives for Writer {
     }
 }
 
-pub fn log_config(directory: &Path, sync: LogSync, direct: bool) -> LogConfig {
+pub(crate) fn log_config(directory: &Path, sync: LogSync, direct: bool) -> LogConfig {
     let side_directory = directory.join("checkpoints");
     LogConfig { directory: directory.to_owned(), side_directory, sync, direct }
 }
@@ -116,7 +116,7 @@ fn run_operations(
 }
 
 /// Runs the operations on one core; their results as they came.
-pub fn run_in_order(
+pub(crate) fn run_in_order(
     log: LogConfig,
     order: Order,
     make: fn() -> Vec<Operation<Block>>,
@@ -152,17 +152,17 @@ fn run_and_look<T>(
     (got, seen)
 }
 
-pub fn block(len: usize, seed: u64) -> Block {
+pub(super) fn block(len: usize, seed: u64) -> Block {
     let mut bytes = AlignedBytes::zeroed(len);
     bytes.as_mut().copy_from_slice(&pattern(len, seed));
     Block { bytes, id: None }
 }
 
-pub fn write(id: u64, segment: u64, offset: u64, len: usize) -> Operation<Block> {
+pub(super) fn write(id: u64, segment: u64, offset: u64, len: usize) -> Operation<Block> {
     Operation::Write(Write { id, segment, offset, buffer: block(len, id), len: len as u32 })
 }
 
-pub fn prepare(number: u64, recycle: Option<u64>) -> Operation<Block> {
+pub(super) fn prepare(number: u64, recycle: Option<u64>) -> Operation<Block> {
     let header = format!("header of {number}").into_bytes();
     Operation::PrepareSegment(PrepareSegment {
         number,
@@ -183,7 +183,7 @@ fn prepare_within(number: u64, within_bytes: u64) -> Operation<Block> {
     }
 }
 
-pub fn read_segment(directory: &Path, number: u64) -> Vec<u8> {
+pub(crate) fn read_segment(directory: &Path, number: u64) -> Vec<u8> {
     let segments = list_segments(&directory.join("core-0")).unwrap();
     let segment = segments.iter().find(|segment| segment.number == number).unwrap();
     assert_eq!(segment.size_bytes, SIZE);

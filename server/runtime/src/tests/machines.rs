@@ -12,7 +12,7 @@ use crate::file::{Done, Operation};
 use crate::shared::CoreId;
 
 /// A log buffer of the tests.
-pub struct Block {
+pub(super) struct Block {
     pub bytes: AlignedBytes,
     pub id: Option<u16>,
 }
@@ -32,7 +32,7 @@ unsafe impl LogBuffer for Block {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Event {
+pub(super) enum Event {
     Accepted { core: CoreId },
     Received { bytes: usize },
     ReceiveEnded { error: Option<OsError> },
@@ -42,10 +42,10 @@ pub enum Event {
 }
 
 /// Asks an [`Echo`] for that many mebibytes (the byte that follows) instead of an echo.
-pub const WANTED: &[u8] = b"mebibytes wanted:";
+pub(crate) const WANTED: &[u8] = b"mebibytes wanted:";
 
 /// Sends back what it gets, in whole; reads no more while too much is waiting.
-pub struct Echo {
+pub(super) struct Echo {
     core: CoreId,
     events: Sender<Event>,
     /// Bytes waiting for one client beyond which it is not read from.
@@ -66,7 +66,7 @@ struct Client {
 }
 
 impl Echo {
-    pub fn new(core: CoreId, events: Sender<Event>, waiting_max: usize) -> Self {
+    pub(super) fn new(core: CoreId, events: Sender<Event>, waiting_max: usize) -> Self {
         Self {
             core,
             events,

@@ -116,12 +116,12 @@ impl Acceptor {
 }
 
 impl Policy {
-    pub fn accept(&self) -> Result<Session, TlsError> {
+    pub(super) fn accept(&self) -> Result<Session, TlsError> {
         Session::accept(self.config.clone())
     }
 
     /// Validates an established session. Returns the user names in its certificate.
-    pub fn admit(&self, session: &Session) -> Result<Vec<Vec<u8>>, TlsError> {
+    pub(super) fn admit(&self, session: &Session) -> Result<Vec<Vec<u8>>, TlsError> {
         let Some((leaf, intermediates)) = session.peer_chain().split_first() else {
             return Ok(Vec::new());
         };

@@ -84,7 +84,7 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
     }
 }
 
-pub fn read_key(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
+pub(crate) fn read_key(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
     let (text, path) = (read_pem(path)?, path.display());
     let convert = |cause: &str| {
         TlsError(format!(

@@ -19,7 +19,7 @@ use super::files::read_key;
 const FILE: &str = "node.key";
 
 /// Creates the key if missing. Its raw public key is used instead of a certificate.
-pub fn load_or_create(directory: &Path) -> Result<(CertifiedKey, Fingerprint), TlsError> {
+pub(super) fn load_or_create(directory: &Path) -> Result<(CertifiedKey, Fingerprint), TlsError> {
     let path = directory.join(FILE);
     let shown = path.display();
     if !path.exists() {

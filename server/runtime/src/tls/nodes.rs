@@ -61,7 +61,7 @@ impl NodeTls {
         Ok(self.rules()?.own)
     }
 
-    pub fn is_prepared(&self) -> bool {
+    pub(crate) fn is_prepared(&self) -> bool {
         self.key_rules.get().is_some()
     }
 

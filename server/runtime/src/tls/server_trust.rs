@@ -32,7 +32,10 @@ pub(super) struct ServerTrust {
 }
 
 impl ServerTrust {
-    pub fn new(certificates: Vec<CertificateDer<'static>>, provider: &CryptoProvider) -> Self {
+    pub(super) fn new(
+        certificates: Vec<CertificateDer<'static>>,
+        provider: &CryptoProvider,
+    ) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
         ServerTrust { roots, certificates, algorithms: provider.signature_verification_algorithms }

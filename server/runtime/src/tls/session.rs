@@ -108,7 +108,7 @@ impl Session {
         !self.connection.is_handshaking()
     }
 
-    pub fn has_peer_ended(&self) -> bool {
+    pub(crate) fn has_peer_ended(&self) -> bool {
         self.state == State::Ended
     }
 

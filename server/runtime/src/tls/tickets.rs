@@ -9,13 +9,13 @@ use crate::timer::monotonic_ns;
 
 /// The keys are random, stay in memory, and rotate by themselves.
 #[derive(Debug)]
-pub struct Tickets {
+pub(super) struct Tickets {
     keys: Arc<dyn ProducesTickets>,
     lifetime_s: u32,
 }
 
 impl Tickets {
-    pub fn new(lifetime_s: u32) -> Result<Tickets, rustls::Error> {
+    pub(super) fn new(lifetime_s: u32) -> Result<Tickets, rustls::Error> {
         let keys = Ticketer::new()?;
         Ok(Tickets { lifetime_s: lifetime_s.min(keys.lifetime()), keys })
     }

@@ -15,7 +15,7 @@ use crate::limits::{HANDSHAKE_BYTES_MAX, SEAL_SLICE_BYTES, SEALED_SPARE_BYTES_MA
 const RECORD_BYTES: usize = 16 << 10;
 const RECORD_OVERHEAD_BYTES: usize = 29;
 
-pub struct Wire {
+pub(super) struct Wire {
     pub conn: ConnId,
     pub peer: SocketAddr,
     pub session: Session,
@@ -37,7 +37,7 @@ pub struct Wire {
     send_start_turn: u64,
 }
 
-pub struct Handshake {
+pub(super) struct Handshake {
     pub policy: Arc<Policy>,
     pub local: SocketAddr,
     pub deadline_ns: u64,
@@ -48,14 +48,14 @@ pub struct Handshake {
 }
 
 /// The result of a handshake.
-pub struct Admitted {
+pub(super) struct Admitted {
     pub names: Vec<Vec<u8>>,
     /// Application data received after the last handshake message.
     pub plain: Vec<u8>,
 }
 
 impl Wire {
-    pub fn accept(
+    pub(super) fn accept(
         conn: ConnId,
         (peer, local): (SocketAddr, SocketAddr),
         policy: Arc<Policy>,
@@ -71,7 +71,7 @@ impl Wire {
     }
 
     /// The caller drives the handshake.
-    pub fn new(conn: ConnId, peer: SocketAddr, session: Session) -> Wire {
+    pub(super) fn new(conn: ConnId, peer: SocketAddr, session: Session) -> Wire {
         Wire {
             conn,
             peer,
@@ -89,7 +89,7 @@ impl Wire {
     }
 
     /// Processes received handshake bytes. `None` if more are needed.
-    pub fn step(&mut self) -> Result<Option<Admitted>, TlsError> {
+    pub(super) fn step(&mut self) -> Result<Option<Admitted>, TlsError> {
         let Some(handshake) = &mut self.handshake else { return Ok(None) };
         let (unread, mut plain) = (std::mem::take(&mut handshake.unread), Vec::new());
         self.session.receive(&unread, |bytes| plain.extend_from_slice(bytes))?;
@@ -105,11 +105,11 @@ impl Wire {
     }
 
     /// Queues pending handshake messages for sending.
-    pub fn flush(&mut self) {
+    pub(super) fn flush(&mut self) {
         self.session.flush(&mut self.ciphertext);
     }
 
-    pub fn begin_send(&mut self, plain: Spliced, await_sent: bool, turn: u64) {
+    pub(crate) fn begin_send(&mut self, plain: Spliced, await_sent: bool, turn: u64) {
         assert!(self.plain.is_empty(), "a send is already in flight on this connection");
         if !self.is_broken {
             self.plain = plain;
@@ -120,24 +120,24 @@ impl Wire {
     }
 
     /// Requests a completion for a delayed send, since newer replies may be waiting for it.
-    pub fn await_if_late(&mut self, turn: u64) {
+    pub(crate) fn await_if_late(&mut self, turn: u64) {
         self.await_sent |= turn != self.send_start_turn && !self.plain.is_empty();
     }
 
     /// Plaintext bytes that the next send would encrypt; 0 during the handshake.
-    pub fn slice_bytes(&self) -> usize {
+    pub(super) fn slice_bytes(&self) -> usize {
         if !self.session.is_established() {
             return 0;
         }
         (self.plain.len() - self.plain_offset).min(SEAL_SLICE_BYTES)
     }
 
-    pub fn has_unsent(&self) -> bool {
+    pub(crate) fn has_unsent(&self) -> bool {
         self.slice_bytes() > 0 || !self.ciphertext.is_empty()
     }
 
     /// Encrypts the next slice, unless a send is in flight.
-    pub fn next_send<M, L>(&mut self) -> Option<Output<M, L>> {
+    pub(crate) fn next_send<M, L>(&mut self) -> Option<Output<M, L>> {
         if self.is_sending || !self.has_unsent() {
             return None;
         }
@@ -158,7 +158,7 @@ impl Wire {
     }
 
     /// Returns the plaintext buffer once it is fully sent.
-    pub fn on_sent(&mut self, mut buffer: Vec<u8>) -> Option<Vec<u8>> {
+    pub(crate) fn on_sent(&mut self, mut buffer: Vec<u8>) -> Option<Vec<u8>> {
         self.is_sending = false;
         let has_more = self.plain_offset < self.plain.len();
         if self.ciphertext.is_empty() && (has_more || buffer.capacity() <= SEALED_SPARE_BYTES_MAX) {
@@ -173,7 +173,7 @@ impl Wire {
     }
 
     /// Replaces the pending plaintext with an alert or `close_notify`.
-    pub fn shut(&mut self) {
+    pub(crate) fn shut(&mut self) {
         self.plain = Spliced::default();
         self.plain_offset = 0;
         self.await_sent = false;

@@ -48,7 +48,7 @@ impl<'a> Fields<'a> {
         TEXTS.contains(&name[0]).then(|| content(name))
     }
 
-    pub fn has_alt_names(&self) -> bool {
+    pub(crate) fn has_alt_names(&self) -> bool {
         value_of(SUBJECT_ALT_NAME, children(self.extensions)).is_some()
     }
 

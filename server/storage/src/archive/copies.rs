@@ -29,7 +29,7 @@ pub fn mark(directory: &Path) -> Result<(), StartError> {
 }
 
 /// Removes the copy mark, so the directory replaces its original.
-pub fn unmark(directory: &Path) -> Result<(), StartError> {
+pub(crate) fn unmark(directory: &Path) -> Result<(), StartError> {
     match fs::remove_file(directory.join(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => Ok(removed.and_then(|()| File::open(directory)?.sync_all())?),

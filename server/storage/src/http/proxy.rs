@@ -15,7 +15,7 @@ pub(super) struct Proxies {
 
 impl Proxies {
     /// A name in lower case overrides the same name in upper case. SOCKS proxies are ignored.
-    pub fn read(variable: impl Fn(&str) -> Option<String>) -> Proxies {
+    pub(super) fn read(variable: impl Fn(&str) -> Option<String>) -> Proxies {
         let get = |name: &str| variable(name).or_else(|| variable(&name.to_uppercase()));
         let [http, https] = ["http_proxy", "https_proxy"].map(|name| {
             let proxy = Proxy::new(get(name).or_else(|| get("all_proxy"))?.trim()).ok()?;
@@ -24,7 +24,7 @@ impl Proxies {
         Proxies { http, https, no_proxy: get("no_proxy").unwrap_or_default().to_lowercase() }
     }
 
-    pub fn choose(&self, url: &Url) -> Option<&Proxy> {
+    pub(super) fn choose(&self, url: &Url) -> Option<&Proxy> {
         let (proxy, port) = if url.is_secure { (&self.https, "443") } else { (&self.http, "80") };
         let explicit = url.host.rsplit_once(':').filter(|_| !url.host.ends_with(']'));
         let (host, port) = explicit.unwrap_or((&url.host, port));

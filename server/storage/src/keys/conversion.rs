@@ -36,7 +36,7 @@ const SUFFIX: &str = ".encrypted";
 const COMMITTED: &str = "encryption-committed";
 
 /// Refuses a directory with encrypted files, or with a damaged log.
-pub fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartError> {
+pub(crate) fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartError> {
     let (no_keys, folder) = (Keyring::default(), directory.join(DIRECTORY));
     for (name, _) in list_files(&folder)?.iter().filter(|(name, _)| parse_name(name).is_some()) {
         let path = folder.join(name);
@@ -50,7 +50,7 @@ pub fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartErr
 }
 
 /// Refuses an encrypted directory whose conversion could not end.
-pub fn check_readable(
+pub(crate) fn check_readable(
     directory: &Path,
     identity: &Identity,
     keyring: &Keyring,
@@ -75,7 +75,7 @@ fn check_logs(directory: &Path, identity: &Identity, keyring: &Keyring) -> Resul
 }
 
 /// Checks free space first, since the conversion is irreversible.
-pub fn check_space(directory: &Path) -> Result<(), StartError> {
+pub(crate) fn check_space(directory: &Path) -> Result<(), StartError> {
     let folder = directory.join(DIRECTORY);
     let largest = list_files(&folder)?
         .into_iter()
@@ -105,7 +105,7 @@ pub fn check_space(directory: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-pub fn encrypt_directory(
+pub(crate) fn encrypt_directory(
     directory: &Path,
     identity: &Identity,
     keyring: &Keyring,

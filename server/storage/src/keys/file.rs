@@ -61,7 +61,7 @@ impl KeysFile {
     }
 
     /// Records that every file of the directory is encrypted.
-    pub fn mark_whole(&mut self, keys: &[DataKey]) -> Result<(), String> {
+    pub(crate) fn mark_whole(&mut self, keys: &[DataKey]) -> Result<(), String> {
         encrypt_list(keys, true).map(|list| (self.format, self.list) = (FORMAT, list))
     }
 
@@ -112,7 +112,7 @@ impl KeysFile {
     }
 
     /// Writes each copy that is missing, damaged or older. Returns their names.
-    pub fn complete_copies(&self, directory: &Path) -> Result<Vec<&'static str>, String> {
+    pub(crate) fn complete_copies(&self, directory: &Path) -> Result<Vec<&'static str>, String> {
         let text = toml::to_string(self).map_err(|error| error.to_string())?;
         let read = |name: &str| read_bounded(&directory.join(name), FILE_BYTES_MAX);
         let mut names = NAMES.to_vec();

@@ -10,7 +10,7 @@ use crate::archive::s3::environment::Environment;
 use crate::archive::s3::signature::sign_for;
 use crate::http::{Client, Reply, Request, Url};
 
-pub struct Kms {
+pub(super) struct Kms {
     client: Client,
     credentials: Credentials,
     endpoint: Url,
@@ -19,7 +19,7 @@ pub struct Kms {
 }
 
 impl Kms {
-    pub fn new(key: &str, instance_metadata: &str) -> Result<Kms, String> {
+    pub(super) fn new(key: &str, instance_metadata: &str) -> Result<Kms, String> {
         let environment = Environment::read()?;
         let arn_region = key.strip_prefix("arn:").and_then(|rest| rest.split(':').nth(2));
         let variables = ["AWS_REGION", "AWS_DEFAULT_REGION"];

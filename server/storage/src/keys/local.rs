@@ -31,7 +31,7 @@ impl LocalKeys {
         })?)
     }
 
-    pub fn of_command(line: &str) -> Result<LocalKeys, String> {
+    pub(crate) fn of_command(line: &str) -> Result<LocalKeys, String> {
         let output = output_of(line, TEXT_BYTES_MAX, COMMAND_TIMEOUT);
         LocalKeys::parse(&output.map_err(|error| one_line(&error))?)
     }

@@ -17,7 +17,7 @@ const TOKEN_BYTES_MAX: usize = 16 << 10;
 /// The longest interval between token renewals. A token file may get a shorter-lived token.
 const RENEWAL_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-pub struct Vault {
+pub(super) struct Vault {
     client: Client,
     server: Url,
     mount: String,
@@ -27,7 +27,7 @@ pub struct Vault {
 
 impl Vault {
     /// `location` is `MOUNT/KEY`, optionally prefixed by a URL.
-    pub fn new(location: &str) -> Result<Vault, String> {
+    pub(super) fn new(location: &str) -> Result<Vault, String> {
         let (server, path) = if location.contains("://") {
             let url = Url::parse("its address", location)?;
             let path = url.path.trim_start_matches("/v1/").to_owned();
@@ -133,7 +133,7 @@ impl Provider for Vault {
 }
 
 /// Renews the token after each third of its life, since use does not extend it. Never returns.
-pub fn keep_token_alive(location: &str) {
+pub(crate) fn keep_token_alive(location: &str) {
     let (mut last_warning, mut failures) = (None, 0);
     loop {
         let outcome = Vault::new(location).and_then(|vault| vault.renew_token());

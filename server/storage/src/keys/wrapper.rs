@@ -78,7 +78,7 @@ impl Wrapper {
     }
 
     /// Warns if the key file is in the data directory or world-readable.
-    pub fn warn_of_place(&self, directory: &Path) {
+    pub(crate) fn warn_of_place(&self, directory: &Path) {
         use std::os::unix::fs::PermissionsExt;
         let KeySource::File(file) = &self.key else { return };
         let Ok(path) = std::fs::canonicalize(file) else { return };

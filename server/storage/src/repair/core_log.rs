@@ -24,13 +24,13 @@ use crate::segments::SegmentFiles;
 
 /// The position at which a log is truncated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct End {
+pub(super) struct End {
     pub segment: u64,
     pub offset: u64,
 }
 
 #[derive(Debug)]
-pub struct CoreLog {
+pub(super) struct CoreLog {
     pub directory: PathBuf,
     identity: LogIdentity,
     keyring: Keyring,
@@ -42,7 +42,7 @@ pub struct CoreLog {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Damage {
+pub(super) enum Damage {
     /// Why the log is unreadable from here on.
     End(String),
     /// A segment before the readable ones is missing or unusable.
@@ -51,7 +51,7 @@ pub enum Damage {
 
 impl CoreLog {
     /// `bases`: each shard's checkpoint index.
-    pub fn read(
+    pub(super) fn read(
         directory: &Path,
         identity: LogIdentity,
         keyring: &Keyring,
@@ -106,7 +106,7 @@ impl CoreLog {
     }
 
     /// The log position after the kept steps.
-    pub fn end(&self, steps: &Steps) -> Result<End, StartError> {
+    pub(super) fn end(&self, steps: &Steps) -> Result<End, StartError> {
         if steps.kept == steps.all.len() {
             return Ok(End { segment: self.tail.segment, offset: self.tail.last_end });
         }
@@ -131,7 +131,7 @@ impl CoreLog {
     }
 
     /// Removes the data after `end`, and the segments before the readable ones.
-    pub fn truncate_at(&self, end: End) -> Result<(), StartError> {
+    pub(crate) fn truncate_at(&self, end: End) -> Result<(), StartError> {
         let first = self.files.first().map_or(0, |file| file.number);
         for file in list_segments(&self.directory)?.iter().filter(|file| file.number < first) {
             remove_file(&file.path)?;
@@ -151,7 +151,7 @@ impl CoreLog {
 
     /// Rewrites a lost release record, which marks old segments obsolete, in a new segment.
     /// `released`: the index up to which each shard needs no log.
-    pub fn renew_release(&self, released: &[(ShardId, Index)]) -> Result<(), StartError> {
+    pub(crate) fn renew_release(&self, released: &[(ShardId, Index)]) -> Result<(), StartError> {
         let mut source = SegmentFiles::list(&self.directory)?;
         match recover(&mut source, self.identity, &self.keyring, &mut |_| Ok(())) {
             Ok(_) => return Ok(()),

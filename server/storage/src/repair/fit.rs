@@ -11,7 +11,7 @@ use replication::release::{Participant, Transaction};
 
 /// A log record's metadata, without its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub(super) struct Step {
     pub incarnation: Incarnation,
     pub shard: ShardId,
     pub index: Index,
@@ -19,7 +19,7 @@ pub struct Step {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub(super) enum What {
     Entry(Option<Box<Transaction>>),
     /// Recovery discarded the entries from `from` to this index.
     Void {
@@ -31,7 +31,7 @@ pub enum What {
 
 impl Step {
     /// `None` for a record that does not affect consistency.
-    pub fn of(entry: &Entry<'_>) -> Option<Step> {
+    pub(super) fn of(entry: &Entry<'_>) -> Option<Step> {
         let what = match &entry.content {
             Content::Entry { transaction, .. } => What::Entry(transaction.clone().map(Box::new)),
             Content::Change { .. } | Content::Marker => What::Entry(None),
@@ -46,18 +46,18 @@ impl Step {
 
 /// A log, and the length of its kept prefix.
 #[derive(Debug)]
-pub struct Steps {
+pub(super) struct Steps {
     pub all: Vec<Step>,
     pub kept: usize,
 }
 
 impl Steps {
-    pub fn new(all: Vec<Step>) -> Steps {
+    pub(super) fn new(all: Vec<Step>) -> Steps {
         Steps { kept: all.len(), all }
     }
 
     /// Counts the dropped entries that no checkpoint covers.
-    pub fn lost_entry_count(&self, bases: &[Index]) -> usize {
+    pub(crate) fn lost_entry_count(&self, bases: &[Index]) -> usize {
         let is_uncovered = |step: &&Step| step.index > bases[usize::from(step.shard.0)];
         self.all[self.kept..].iter().filter(is_uncovered).count()
     }
@@ -65,7 +65,7 @@ impl Steps {
 
 /// Why truncating the logs is not enough.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Unfit {
+pub(super) enum Unfit {
     /// The checkpoints of these shards have a part of a transaction of which the rest is lost.
     TooNew(BTreeSet<ShardId>),
     /// A shard's first entries are in no log or checkpoint.
@@ -81,7 +81,7 @@ struct EntryPosition {
 
 /// Truncates the logs until they are consistent. `bases`: each shard's checkpoint index. On a
 /// `standalone` server, indexes never repeat.
-pub fn fit(logs: &mut [Steps], bases: &[Index], standalone: bool) -> Result<(), Unfit> {
+pub(super) fn fit(logs: &mut [Steps], bases: &[Index], standalone: bool) -> Result<(), Unfit> {
     loop {
         let before: usize = logs.iter().map(|log| log.kept).sum();
         let histories = build_shard_histories(logs, bases, standalone)?;

@@ -18,7 +18,7 @@ use crate::checkpoint_files::{DIRECTORY, inspect_checkpoints_but};
 use crate::recovery::{check_released, check_what_is_there};
 use crate::replay::Bases;
 
-pub struct Salvage {
+pub(super) struct Salvage {
     logs: Vec<CoreLog>,
     steps: Vec<Steps>,
     /// Each log's truncation point, if any.
@@ -32,7 +32,7 @@ pub struct Salvage {
 
 impl Salvage {
     /// Changes nothing.
-    pub fn plan(
+    pub(super) fn plan(
         directory: &Path,
         identity: &Identity,
         cores: &[PathBuf],
@@ -86,17 +86,17 @@ impl Salvage {
         }
     }
 
-    pub fn tails(&self) -> Vec<Tail> {
+    pub(super) fn tails(&self) -> Vec<Tail> {
         self.logs.iter().map(|log| log.tail.clone()).collect()
     }
 
     /// Whether this core's log will be truncated.
-    pub fn will_truncate(&self, core: u16) -> bool {
+    pub(crate) fn will_truncate(&self, core: u16) -> bool {
         self.truncate_at.get(usize::from(core)).is_some_and(Option::is_some)
     }
 
     /// Describes each loss in a phrase.
-    pub fn losses(&self) -> Vec<String> {
+    pub(super) fn losses(&self) -> Vec<String> {
         let too_new = self.too_new.iter().map(|name| {
             format!(
                 "what {DIRECTORY}/{name} has beyond the one before and the log: it has a part of a \
@@ -134,7 +134,7 @@ impl Salvage {
     }
 
     /// If interrupted, leaves a directory that startup rejects and that can be repaired again.
-    pub fn apply(&self, identity: &Identity, directory: &Path) -> Result<(), StartError> {
+    pub(super) fn apply(&self, identity: &Identity, directory: &Path) -> Result<(), StartError> {
         for name in &self.too_new {
             remove_file(&directory.join(DIRECTORY).join(name))?;
         }

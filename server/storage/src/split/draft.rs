@@ -41,7 +41,7 @@ const FRAME_BYTES: u64 = 4 * BLOCK_BYTES as u64;
 
 /// An estimate of the new files' size. A shard seldom takes more than its checkpoint plus later
 /// entries, or than its memory.
-pub fn bytes_for(old: &Recovered, shard_count: usize) -> u64 {
+pub(crate) fn bytes_for(old: &Recovered, shard_count: usize) -> u64 {
     let shard_bytes = old.shards.held().zip(&old.files).zip(&old.replayed.bytes).map(
         |((shard, files), logged_bytes)| {
             (files.newest_bytes() + logged_bytes).min(shard.data_bytes() as u64)
@@ -50,7 +50,7 @@ pub fn bytes_for(old: &Recovered, shard_count: usize) -> u64 {
     shard_bytes.sum::<u64>() + bytes_beside_data(shard_count)
 }
 
-pub fn bytes_beside_data(shard_count: usize) -> u64 {
+pub(crate) fn bytes_beside_data(shard_count: usize) -> u64 {
     shard_count as u64 * FRAME_BYTES + SEGMENT_BYTES_LEAST
 }
 

@@ -138,7 +138,11 @@ impl Split<'_> {
 }
 
 /// Whether a running node's directory could be split, as far as can be told without its data.
-pub fn check_ahead(directory: &Path, shard_count: usize, memory_bytes: u64) -> Result<(), String> {
+pub(crate) fn check_ahead(
+    directory: &Path,
+    shard_count: usize,
+    memory_bytes: u64,
+) -> Result<(), String> {
     let checked =
         check_folders(directory).and_then(|()| check_space(directory, shard_count, memory_bytes));
     checked.map_err(|error| error.to_string())

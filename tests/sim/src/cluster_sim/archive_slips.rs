@@ -17,7 +17,7 @@ const POLL_NS: u64 = 200_000_000;
 const POLLS_MAX: usize = 200;
 
 impl World {
-    pub fn make_archive_mistakes(&mut self) -> Result<(), String> {
+    pub(crate) fn make_archive_mistakes(&mut self) -> Result<(), String> {
         if !self.plan.archives || !self.plan.archive_mistakes || self.plan.upgrades {
             return Ok(());
         }

@@ -48,7 +48,7 @@ pub fn settings(plan: &super::plan::Plan) -> Archive {
 }
 
 impl World {
-    pub fn audit_archive(&mut self) -> Result<(), String> {
+    pub(crate) fn audit_archive(&mut self) -> Result<(), String> {
         if !self.plan.archives {
             return Ok(());
         }
@@ -76,7 +76,7 @@ impl World {
     }
 
     /// Runs until the latest cut (restore point) has all of the nodes' entries.
-    pub fn await_archive(&mut self) -> Result<(), String> {
+    pub(crate) fn await_archive(&mut self) -> Result<(), String> {
         // A cluster of older programs makes no cuts.
         let mut polls = 0..POLLS_MAX;
         while self.plan.archives && !self.plan.upgrades && !self.is_archived()? {
@@ -90,7 +90,7 @@ impl World {
         Ok(())
     }
 
-    pub fn is_archived(&self) -> Result<bool, String> {
+    pub(crate) fn is_archived(&self) -> Result<bool, String> {
         let store = &self.hosts.store().inner;
         let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
         let Some(plan) = Plan::find(store, &catalogue, &Target::Latest)? else { return Ok(false) };
@@ -103,7 +103,7 @@ impl World {
         }))
     }
 
-    pub fn restore_cut(&self, plan: &Plan) -> Result<Shards, String> {
+    pub(crate) fn restore_cut(&self, plan: &Plan) -> Result<Shards, String> {
         let (settings, hasher) = (Settings::default(), Hasher64::new([1, 2, 3, 4]));
         let mut shards = Shards::new(plan.cut.indexes.len(), hasher.clone());
         let is_current = plan.cut.indexes.len() == usize::from(self.plan.shards);

@@ -15,7 +15,7 @@ use super::wires::End;
 use super::world::{Event, World};
 use crate::sim::node::QueuedInput;
 
-pub const MS: u64 = 1_000_000;
+pub(crate) const MS: u64 = 1_000_000;
 const TIMEOUT_NS: u64 = 20_000 * MS;
 
 /// Three fault-free nodes with large logs. Clients 0 and 1 connect to the leader if `at_leader`,
@@ -45,16 +45,16 @@ fn start_cluster(at_leader: bool) -> World {
     world
 }
 
-pub fn leader(world: &World) -> usize {
+pub(super) fn leader(world: &World) -> usize {
     *world.leaders.values().next_back().expect("one leads")
 }
 
-pub fn others(machine: usize) -> Vec<usize> {
+pub(super) fn others(machine: usize) -> Vec<usize> {
     (0..3).filter(|other| *other != machine).collect()
 }
 
 /// Connects a client that never times out.
-pub fn connect(world: &mut World, client: usize, machine: usize) {
+pub(super) fn connect(world: &mut World, client: usize, machine: usize) {
     let state = &mut world.clients[client];
     state.machine = machine;
     state.scripted = true;
@@ -63,7 +63,7 @@ pub fn connect(world: &mut World, client: usize, machine: usize) {
 }
 
 /// Sends a command `times` times, without network delay.
-pub fn ask(world: &mut World, client: usize, args: &[&str], times: usize) {
+pub(super) fn ask(world: &mut World, client: usize, args: &[&str], times: usize) {
     let state = &mut world.clients[client];
     let wire = state.wire.expect("it is connected");
     state.asked.extend((0..times).map(|_| PendingOperation {
@@ -79,13 +79,13 @@ pub fn ask(world: &mut World, client: usize, args: &[&str], times: usize) {
 }
 
 /// Waits until all of the client's requests have succeeded.
-pub fn await_all(world: &mut World, client: usize) {
+pub(crate) fn await_all(world: &mut World, client: usize) {
     let done = |world: &World| world.clients[client].asked.is_empty();
     world.run_until(TIMEOUT_NS, "answers", done).unwrap();
 }
 
 /// Runs `commands` at `machine` through client 0, which then resumes its random workload.
-pub fn ask_once(world: &mut World, machine: usize, commands: &[&[&str]]) {
+pub(crate) fn ask_once(world: &mut World, machine: usize, commands: &[&[&str]]) {
     world.drop_client(0);
     connect(world, 0, machine);
     commands.iter().for_each(|args| ask(world, 0, args, 1));
@@ -101,7 +101,7 @@ fn advance_time(world: &mut World, ns: u64) {
 }
 
 /// The state of the machine's replica of shard 0.
-pub fn seen(machine: &Machine) -> server_core::core::view::ReplicaView {
+pub(super) fn seen(machine: &Machine) -> server_core::core::view::ReplicaView {
     machine.node().and_then(|node| node.core(0).see().replica(0)).expect("it runs")
 }
 

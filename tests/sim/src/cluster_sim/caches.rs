@@ -8,7 +8,7 @@ use crate::sim::cache::{AUDIT_NS_MAX, CACHES, Cache};
 const THINK_NS_MAX: u64 = 100_000_000;
 
 impl World {
-    pub fn add_caches(&mut self) {
+    pub(crate) fn add_caches(&mut self) {
         let kinds = [("r", REGISTERS), ("c", COUNTERS), ("a", PAIRS), ("b", PAIRS), ("ending", 3)];
         let keys = |(kind, count)| (0..count).map(move |number| format!("{kind}{number}"));
         let keys: Vec<String> = kinds.into_iter().flat_map(keys).collect();
@@ -19,7 +19,7 @@ impl World {
         }
     }
 
-    pub fn cache_step(&mut self, client: usize) {
+    pub(crate) fn cache_step(&mut self, client: usize) {
         let wants_step = |cache: &Cache| cache.wants_step(self.left > 0);
         if self.clients[client].cache.as_ref().is_some_and(wants_step)
             && self.connect_client(client)
@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    pub fn on_cache_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
+    pub(crate) fn on_cache_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
         let Some(cache) = &mut self.clients[client].cache else { return Ok(()) };
         self.history.note(self.now_ns, || format!("cache {client}: {}", bytes.escape_ascii()));
         let has_waited = !cache.wants_step(true);
@@ -44,7 +44,7 @@ impl World {
     }
 
     /// Compares each cache with the leader. A client whose machine died silently gets no reply.
-    pub fn audit_caches(&mut self) -> Result<(), String> {
+    pub(crate) fn audit_caches(&mut self) -> Result<(), String> {
         for client in 0..self.clients.len() {
             self.clients[client].cache.iter_mut().for_each(|cache| cache.is_auditing = true);
             self.cache_step(client);

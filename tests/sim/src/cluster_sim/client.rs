@@ -75,13 +75,16 @@ impl Client {
     }
 
     /// After a reconnect, another node may deliver a message again.
-    pub fn forget_heard(&mut self) {
+    pub(crate) fn forget_heard(&mut self) {
         self.received_values.clear();
     }
 
     /// Parses a subscriber's input into `(list, value)` messages. Returns `None` on an error reply,
     /// which is not a test failure.
-    pub fn on_bytes_heard(&mut self, bytes: &[u8]) -> Result<Option<Vec<(u64, u64)>>, String> {
+    pub(crate) fn on_bytes_heard(
+        &mut self,
+        bytes: &[u8],
+    ) -> Result<Option<Vec<(u64, u64)>>, String> {
         self.received.extend_from_slice(bytes);
         let (mut used, mut messages) = (0, Vec::new());
         while let Some((reply, len)) = parse(&self.received[used..])? {
@@ -101,7 +104,7 @@ impl Client {
     }
 
     /// Takes bytes of a node; returns the operations that they complete.
-    pub fn on_bytes(&mut self, bytes: &[u8]) -> Result<Vec<PendingOperation>, String> {
+    pub(crate) fn on_bytes(&mut self, bytes: &[u8]) -> Result<Vec<PendingOperation>, String> {
         self.received.extend_from_slice(bytes);
         let (mut used, mut done) = (0, Vec::new());
         while let Some((reply, len)) = parse(&self.received[used..])? {
@@ -118,7 +121,7 @@ impl Client {
     }
 
     /// Returns the second request of a two-step operation, once.
-    pub fn second_step(&mut self) -> Option<Vec<u8>> {
+    pub(crate) fn second_step(&mut self) -> Option<Vec<u8>> {
         let pending = self.asked.front_mut().filter(|pending| !pending.second)?;
         let bytes = pending.operation?.encode_second(&pending.replies)?;
         pending.second = true;

@@ -24,7 +24,7 @@ impl World {
         self.now_ns < self.busy_until_ns
     }
 
-    pub fn leap_wall_clock(&mut self, machine: usize) {
+    pub(crate) fn leap_wall_clock(&mut self, machine: usize) {
         let bits = self.rng.below(WALL_MS_BITS);
         let distance_ms = self.rng.below(1 << bits) as i64;
         let ahead_ms = if self.rng.below(2) == 0 { distance_ms } else { -distance_ms };
@@ -35,7 +35,7 @@ impl World {
         self.machines[machine].set_wall_clock(ahead_ms);
     }
 
-    pub fn leap_clock(&mut self, machine: usize) {
+    pub(crate) fn leap_clock(&mut self, machine: usize) {
         let is_backward = self.rng.below(2) == 0;
         let by_ns = match is_backward {
             true => -(self.rng.below(BACK_NS_MAX) as i64),

@@ -33,7 +33,7 @@ const DEVIATIONS: [(&str, &str); 8] = [
 ];
 
 /// `keeps_whole_log`: its log keeps everything, however many checkpoints there are.
-pub fn of_node(
+pub(crate) fn of_node(
     number: usize,
     plan: &Plan,
     keeps_whole_log: bool,
@@ -122,16 +122,16 @@ pub fn of_node(
     config
 }
 
-pub fn authenticates(plan: &Plan) -> bool {
+pub(crate) fn authenticates(plan: &Plan) -> bool {
     plan.proves || harness::encryption::covers_links()
 }
 
 /// Whether this node's settings and disk differ from those of the others.
-pub fn deviates(number: usize) -> bool {
+pub(crate) fn deviates(number: usize) -> bool {
     number == 1 && Feature::MixedSettings.is_selected()
 }
 
-pub fn journal(number: usize, plan: &Plan) -> Journal {
+pub(super) fn journal(number: usize, plan: &Plan) -> Journal {
     let seed = plan.seed.wrapping_add(number as u64 / 2);
     match deviates(number) {
         true => Journal::new(!Feature::Journal.is_selected(), seed),

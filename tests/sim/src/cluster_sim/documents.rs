@@ -46,16 +46,16 @@ const STEP: [&str; 35] = [
     "BF.CARD tally:exact",
     "EXEC",
 ];
-pub const REPLY_COUNT: usize = STEP.len();
+pub(crate) const REPLY_COUNT: usize = STEP.len();
 
-pub fn configure(config: &mut base::config::Config, plan: &super::plan::Plan) {
+pub(crate) fn configure(config: &mut base::config::Config, plan: &super::plan::Plan) {
     if plan.documents && !plan.upgrades {
         config.event_streams.classes = engine::classes::Classes::TYPE_CHANGED;
     }
 }
 
 /// The commands of one step. `value` is new. With `is_tagged`, all keys have one slot.
-pub fn commands(value: u64, is_tagged: bool) -> String {
+pub(super) fn commands(value: u64, is_tagged: bool) -> String {
     let step = STEP.join(";").replace('#', &value.to_string()).replace('@', &"x".repeat(1500));
     let check = if value.is_multiple_of(4) {
         "EVAL #!lua\tflags=rollback\nerror('no') 0"
@@ -66,7 +66,7 @@ pub fn commands(value: u64, is_tagged: bool) -> String {
 }
 
 /// The count after a step, from the reply of its EXEC.
-pub fn count(reply: &Reply) -> Result<u64, String> {
+pub(super) fn count(reply: &Reply) -> Result<u64, String> {
     if let Reply::Many(parts) = reply
         && let [
             ..,

@@ -120,7 +120,7 @@ impl World {
         self.make_archive_mistakes()
     }
 
-    pub fn start_all_again(&mut self) -> Result<(), String> {
+    pub(crate) fn start_all_again(&mut self) -> Result<(), String> {
         // Clients give up, so only a shutdown reveals a reply that would never come.
         if Feature::Sessions.is_selected() && self.plan.seed.is_multiple_of(2) {
             (0..self.machines.len()).for_each(|machine| self.stop_gracefully(machine));
@@ -164,7 +164,7 @@ impl World {
         }
     }
 
-    pub fn wake_clients(&mut self) {
+    pub(crate) fn wake_clients(&mut self) {
         for client in 0..self.clients.len() {
             self.after(1, Event::Step { client });
         }
@@ -246,7 +246,7 @@ impl World {
     }
 
     /// Like `audit`, with single-slot reads only.
-    pub fn audit_slots(&mut self) -> Result<(), String> {
+    pub(crate) fn audit_slots(&mut self) -> Result<(), String> {
         let mut script = Operation::audit();
         script.retain(|operation| !matches!(operation, Operation::GetPair { key: 0, .. }));
         self.read_all(script)

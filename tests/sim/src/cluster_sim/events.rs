@@ -10,7 +10,7 @@ const RECORDED_NS_MAX: u64 = 15_000_000_000;
 
 impl World {
     /// Adds an event at each core of a machine. Returns the text of the first.
-    pub fn add_event(&mut self, machine: usize) -> String {
+    pub(crate) fn add_event(&mut self, machine: usize) -> String {
         let (name, core) = (format!("probe {}/{machine}/", self.now_ns), Cell::new(0));
         if self.plan.events {
             self.add_to_all(machine, || {
@@ -21,7 +21,7 @@ impl World {
     }
 
     /// Every member's event arrives, none is repeated, and each recorded leader has a later term.
-    pub fn audit_events(&mut self) -> Result<(), String> {
+    pub(crate) fn audit_events(&mut self) -> Result<(), String> {
         let members = self.members();
         if members.iter().any(|machine| self.events_at(*machine).is_none()) {
             return Ok(());

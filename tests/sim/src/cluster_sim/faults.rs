@@ -92,7 +92,7 @@ impl World {
     }
 
     /// A random downtime before a stopped node restarts.
-    pub fn back_ns(&mut self) -> u64 {
+    pub(crate) fn back_ns(&mut self) -> u64 {
         // Half of the restarts happen within a lease that the node helped to grant.
         let max_ns = if self.rng.below(2) == 0 { 10_000_000 } else { 2_000_000_000 };
         self.rng.below(max_ns)
@@ -147,7 +147,7 @@ impl World {
     /// Takes the next step towards starting a node from a stale directory: copy the directory;
     /// restart the node, so peers know a later start; let it and the leader commit without the
     /// rest; swap in the copy and stop the leader. One node at a time, as with wipes.
-    pub fn put_back_copy(&mut self, machine: usize) {
+    pub(crate) fn put_back_copy(&mut self, machine: usize) {
         let members = self.members();
         let none_wiped = !self.machines.iter().any(Machine::is_wiped);
         let leader = self.leaders.values().next_back().copied().unwrap_or(machine);
@@ -254,7 +254,7 @@ impl World {
     }
 
     /// Cuts the machine's incoming peer traffic.
-    pub fn deafen(&mut self, machine: usize) {
+    pub(crate) fn deafen(&mut self, machine: usize) {
         let others = (0..self.machines.len()).filter(|other| *other != machine);
         self.cut_links(others.map(|other| (other, machine)).collect());
     }
@@ -273,7 +273,7 @@ impl World {
     }
 
     /// Heals all partitions.
-    pub fn mend(&mut self) -> Result<(), String> {
+    pub(crate) fn mend(&mut self) -> Result<(), String> {
         self.wires.cut.clear();
         self.let_go()
     }
@@ -309,7 +309,7 @@ impl World {
     }
 
     /// Stops injecting faults, and heals the active ones.
-    pub fn calm_down(&mut self) -> Result<(), String> {
+    pub(crate) fn calm_down(&mut self) -> Result<(), String> {
         self.calm = true;
         self.rare_ways = buggify::end();
         self.outcome.rare_ways = self.rare_ways.iter().map(|(_, times)| times).sum();

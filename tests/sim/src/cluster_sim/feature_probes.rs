@@ -13,7 +13,7 @@ use crate::sim::client::Reply;
 use crate::sim::events;
 
 /// Less than a run needs. The operator raises it whenever nothing is left to evict.
-pub const FIRST_LIMIT_BYTES: u64 = 128 << 10;
+pub(crate) const FIRST_LIMIT_BYTES: u64 = 128 << 10;
 const THINK_NS_MAX: u64 = 60_000_000;
 /// Keys stay in memory with tiering too.
 const FILLER_KEY_BYTES: usize = 1_000;
@@ -24,7 +24,7 @@ const DEVIATING_LEN_MAX: usize = 7;
 const TAG: &str = "{3560}";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FeatureProbe {
+pub(super) enum FeatureProbe {
     /// Writes keys with a distant expiry, which alone may be evicted.
     FillsMemory,
     /// Sets `maxmemory` whenever it is not what the operator wants.
@@ -33,7 +33,7 @@ pub enum FeatureProbe {
     ReadsEvents,
 }
 
-pub fn configure(config: &mut Config, plan: &Plan) {
+pub(crate) fn configure(config: &mut Config, plan: &Plan) {
     if Feature::Eviction.is_selected() {
         let policies = [Policy::VolatileLru, Policy::VolatileTtl, Policy::VolatileRandom];
         config.eviction.policy = policies[Rng::new(plan.seed ^ 0xE71C).below(3) as usize];

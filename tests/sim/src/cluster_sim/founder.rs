@@ -9,7 +9,7 @@ const SETTING: &str = "slowlog-log-slower-than";
 const VALUE: &str = "7777777";
 const ADOPTION_NS_MAX: u64 = 20_000_000_000;
 
-pub fn configure(config: &mut Config, plan: &Plan, machine: usize) {
+pub(crate) fn configure(config: &mut Config, plan: &Plan, machine: usize) {
     if plan.grows && machine == 0 {
         config.set(SETTING, VALUE).expect("the value is valid");
     }

@@ -42,7 +42,7 @@ pub enum Observation {
 
 /// An operation's outcome: acknowledged, unanswered, or rejected without effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OpStatus {
+pub(crate) enum OpStatus {
     Done { at_ns: u64 },
     Unknown,
     Refused,
@@ -50,7 +50,7 @@ pub enum OpStatus {
 
 /// One atomic client operation, with its writes and observations.
 #[derive(Clone, Debug)]
-pub struct ClientOp {
+pub(crate) struct ClientOp {
     /// Description for failure reports.
     pub name: String,
     pub asked_ns: u64,
@@ -74,7 +74,7 @@ impl ClientOp {
     }
 }
 
-pub fn check(mut ops: Vec<ClientOp>) -> Result<(), String> {
+pub(crate) fn check(mut ops: Vec<ClientOp>) -> Result<(), String> {
     let writers = index_writers(&ops);
     attribute_copies(&mut ops, &writers);
     let ops = &ops[..];

@@ -54,12 +54,12 @@ pub fn settings(plan: &Plan, machine: usize) -> Healing {
 
 impl World {
     /// A second lost directory could cost the majority, and the checks assume a fixed cluster size.
-    pub fn allows_fault_with_loss(&self, kind: Trouble) -> bool {
+    pub(crate) fn allows_fault_with_loss(&self, kind: Trouble) -> bool {
         use Trouble::{Join, Move, OldDirectory, Remove, Rot, Wipe};
         !self.plan.loses_node || !matches!(kind, Join | Move | OldDirectory | Remove | Rot | Wipe)
     }
 
-    pub fn drive_incident(&mut self) -> Result<(), String> {
+    pub(crate) fn drive_incident(&mut self) -> Result<(), String> {
         self.incident = match self.incident.take() {
             Some(mut incident) => {
                 self.check_removal(&mut incident)?;

@@ -112,18 +112,18 @@ impl History {
         });
     }
 
-    pub fn distrust_leases(&mut self, from_ns: u64, until_ns: u64) {
+    pub(crate) fn distrust_leases(&mut self, from_ns: u64, until_ns: u64) {
         self.unreliable_leases.push((from_ns, until_ns));
     }
 
     /// The time from which leases are reliable again.
-    pub fn leases_hold_ns(&self) -> u64 {
+    pub(crate) fn leases_hold_ns(&self) -> u64 {
         self.unreliable_leases.iter().map(|(_, until_ns)| *until_ns).max().unwrap_or(0)
     }
 
     /// Downgrades reads that overlap an unreliable lease to follower reads, and exempts such
     /// multi-key reads from checking. Returns the number affected.
-    pub fn doubt_reads(&mut self) -> usize {
+    pub(crate) fn doubt_reads(&mut self) -> usize {
         let mut doubtful = 0;
         for record in &mut self.records {
             let Completion::Done { at_ns, .. } = record.ending else { continue };
@@ -159,7 +159,7 @@ impl History {
 
     /// Checks that no operation marked `cut` took effect. Holds only if all stops and hand-overs
     /// were graceful, and covers only append-only objects.
-    pub fn check_cut_off(&self) -> Result<(), String> {
+    pub(crate) fn check_cut_off(&self) -> Result<(), String> {
         let found = self.records.iter().filter_map(|record| match &record.ending {
             Completion::Done { seen: Observed::Elements(elements), .. } => Some(elements),
             _ => None,
@@ -201,7 +201,7 @@ impl History {
     }
 
     /// Checks that `machines` answered every request since `since_ns` within `within_ns`.
-    pub fn check_answers(
+    pub(crate) fn check_answers(
         &self,
         machines: &[usize],
         since_ns: u64,
@@ -231,7 +231,7 @@ impl History {
 
     /// Checks causality: a state that holds `values` must hold every push acknowledged before any
     /// of their writes was sent.
-    pub fn check_causes(&self, values: &BTreeSet<u64>) -> Result<(), String> {
+    pub(crate) fn check_causes(&self, values: &BTreeSet<u64>) -> Result<(), String> {
         let is_present = |record: &&Record| match record.operation {
             Operation::Set { value, .. }
             | Operation::Push { value, .. }

@@ -70,7 +70,7 @@ impl World {
     }
 
     /// Checks that at least as many disks hold the entries as WAIT reported.
-    pub fn check_holders(&mut self, pending: &PendingOperation) -> Result<(), String> {
+    pub(crate) fn check_holders(&mut self, pending: &PendingOperation) -> Result<(), String> {
         let (Some(baseline), [Reply::Integer(reported)]) = (&pending.since, &pending.replies[..])
         else {
             return Ok(());

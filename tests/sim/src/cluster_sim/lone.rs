@@ -13,7 +13,7 @@ const STEP_OPERATIONS: usize = 15;
 const DOWN_NS_MAX: u64 = 10_000_000;
 
 impl World {
-    pub fn begin_alone(&mut self) {
+    pub(crate) fn begin_alone(&mut self) {
         self.machines[0].config.cluster = None;
         // The first node has no names of others to look for.
         self.plan.named = false;
@@ -47,7 +47,7 @@ impl World {
     /// A standalone server would answer all operations of a run before the others have joined.
     ///
     /// A standby gets none: its clients' writes would be missing from the history that it inherits.
-    pub fn allow_operations(&mut self, count: usize) {
+    pub(crate) fn allow_operations(&mut self, count: usize) {
         if !self.calm && !self.hosts.begins_as_standby {
             self.left = self.left.max(count);
             self.wake_clients();
@@ -64,7 +64,7 @@ impl World {
     }
 
     /// Runs after each turn. Random faults rarely hit the brief conversion, so this cuts power.
-    pub fn look_at_growth(&mut self, machine: usize) -> Result<(), String> {
+    pub(crate) fn look_at_growth(&mut self, machine: usize) -> Result<(), String> {
         if !self.is_growing || machine != 0 {
             return Ok(());
         }

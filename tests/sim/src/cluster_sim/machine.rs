@@ -207,28 +207,28 @@ impl Machine {
         }
     }
 
-    pub fn node_mut(&mut self) -> Option<&mut Node> {
+    pub(crate) fn node_mut(&mut self) -> Option<&mut Node> {
         match &mut self.state {
             State::Up(node) => Some(node),
             State::Down(_) => None,
         }
     }
 
-    pub fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.node().is_some()
     }
 
-    pub fn local_ns(&self, true_ns: u64) -> u64 {
+    pub(crate) fn local_ns(&self, true_ns: u64) -> u64 {
         true_ns * self.rate_per_mille / 1000 + self.offset_ns
     }
 
-    pub fn wall_ms(&self, true_ns: u64) -> i64 {
+    pub(crate) fn wall_ms(&self, true_ns: u64) -> i64 {
         crate::sim::node::EPOCH_MS
             + self.wall_ahead_ms
             + (self.local_ns(true_ns) / 1_000_000) as i64
     }
 
-    pub fn set_wall_clock(&mut self, ahead_ms: i64) {
+    pub(crate) fn set_wall_clock(&mut self, ahead_ms: i64) {
         self.wall_ahead_ms = ahead_ms;
         if let Some(node) = self.node_mut() {
             node.wall_ahead_ms = ahead_ms;
@@ -236,7 +236,7 @@ impl Machine {
     }
 
     /// Returns the actual jump, clamped to keep the clock positive.
-    pub fn leap_clock(&mut self, by_ns: i64) -> i64 {
+    pub(crate) fn leap_clock(&mut self, by_ns: i64) -> i64 {
         let before_ns = self.offset_ns;
         self.has_leapt = true;
         self.offset_ns = before_ns.saturating_add_signed(by_ns).max(1);
@@ -244,17 +244,17 @@ impl Machine {
     }
 
     /// Converts the machine's clock to simulation time.
-    pub fn true_ns(&self, local_ns: u64) -> u64 {
+    pub(crate) fn true_ns(&self, local_ns: u64) -> u64 {
         local_ns.saturating_sub(self.offset_ns) * 1000 / self.rate_per_mille + 1
     }
 
     /// Sets the time that the node reads within a turn.
-    pub fn set_clock(&self, true_ns: u64) {
+    pub(crate) fn set_clock(&self, true_ns: u64) {
         self.clock.store(self.local_ns(true_ns), Ordering::Relaxed);
     }
 
     /// The delay owed before booting with this election timeout. Returned once per boot.
-    pub fn waits_ns(&mut self, election_timeout_ms: u64) -> u64 {
+    pub(crate) fn waits_ns(&mut self, election_timeout_ms: u64) -> u64 {
         self.config.election_timeout_ms = election_timeout_ms;
         let owed_ms = owed_ms(self.recorded_timeout_ms, election_timeout_ms);
         if self.is_up() || owed_ms == 0 || std::mem::replace(&mut self.has_waited, true) {
@@ -265,7 +265,7 @@ impl Machine {
 
     /// Starts the node from what is on the disk, with some number of cores.
     /// Returns checkpoints that were found damaged.
-    pub fn boot(&mut self, cores_max: u16, rng: &mut Rng) -> Result<Vec<String>, String> {
+    pub(crate) fn boot(&mut self, cores_max: u16, rng: &mut Rng) -> Result<Vec<String>, String> {
         let State::Down(disk) = &mut self.state else { return Ok(Vec::new()) };
         if cores_max > 1 {
             self.config.cores = 1 + rng.below(u64::from(cores_max)) as usize;
@@ -338,7 +338,7 @@ impl Machine {
 
     /// Each shard's last index after a power cut now, or `None` if recovery would fail. For a wiped
     /// node, reads the original directory.
-    pub fn durable_entries(&self) -> Option<Vec<u64>> {
+    pub(crate) fn durable_entries(&self) -> Option<Vec<u64>> {
         let disk = match (&self.original_directory, &self.state) {
             (Some((disk, ..)), _) | (None, State::Down(disk)) => disk,
             (None, State::Up(node)) => &node.disk,
@@ -361,7 +361,7 @@ impl Machine {
     }
 
     /// Copies the directory, unless a copy of it exists. Returns whether it copied.
-    pub fn keep_copy(&mut self) -> bool {
+    pub(crate) fn keep_copy(&mut self) -> bool {
         let is_same_directory =
             |(_, metadata, _): &(_, Known, _)| metadata.own() == self.metadata.own();
         if let State::Up(node) = &self.state
@@ -375,12 +375,12 @@ impl Machine {
         false
     }
 
-    pub fn has_copy(&self) -> bool {
+    pub(crate) fn has_copy(&self) -> bool {
         self.stale_copy.is_some()
     }
 
     /// Whether `other` has seen a boot of this node that is newer than the copy.
-    pub fn has_started_since_copy(&self, other: &Machine) -> bool {
+    pub(crate) fn has_started_since_copy(&self, other: &Machine) -> bool {
         let seen = other.metadata.known_start(self.number as u64 + 1);
         let is_later = |metadata: &Known| {
             metadata.own() == self.metadata.own() && seen.count > metadata.start().count
@@ -390,7 +390,7 @@ impl Machine {
 
     /// Swaps the copy in for a stopped node. The copy may have booted before without reaching a
     /// peer.
-    pub fn put_back_copy(&mut self) {
+    pub(crate) fn put_back_copy(&mut self) {
         let mut rng = Rng::new(u64::from(self.start) ^ 0x0C09_1E50);
         if let (State::Down(disk), Some((copy, metadata, timeout_ms))) =
             (&mut self.state, self.stale_copy.take())
@@ -405,7 +405,7 @@ impl Machine {
     }
 
     /// Adopts the cluster recorded in a standalone server's directory. Returns true the first time.
-    pub fn note_growth(&mut self) -> bool {
+    pub(crate) fn note_growth(&mut self) -> bool {
         let founding = self.metadata.founding().filter(|_| self.config.cluster.is_none());
         let Some(founding) = founding else { return false };
         self.config.cluster = Some(Cluster::grown(0x51, NodeId(1), founding));
@@ -417,7 +417,7 @@ impl Machine {
     }
 
     /// Gives a new machine the name of the machine `namesake`.
-    pub fn join_as(&mut self, namesake: usize) {
+    pub(crate) fn join_as(&mut self, namesake: usize) {
         let name = format!("m{namesake}");
         self.metadata = Arc::new(InMemoryPeers::new(self.directory().with_name(&name)));
         self.config.discovery.healing.node_name = name;
@@ -429,20 +429,20 @@ impl Machine {
     }
 
     /// Changes the address. The host name resolves to the new one at once.
-    pub fn move_on(&mut self) {
+    pub(crate) fn move_on(&mut self) {
         self.address_changes += 1;
         self.hosts.set(name_of(self.address()), self.address());
     }
 
-    pub fn has_moved(&self) -> bool {
+    pub(crate) fn has_moved(&self) -> bool {
         self.address_changes > 0
     }
 
-    pub fn has_met(&self, machine: usize) -> bool {
+    pub(crate) fn has_met(&self, machine: usize) -> bool {
         self.metadata.known(machine as u64 + 1).is_some()
     }
 
-    pub fn is_wiped(&self) -> bool {
+    pub(crate) fn is_wiped(&self) -> bool {
         self.original_directory.is_some()
     }
 
@@ -458,7 +458,7 @@ impl Machine {
         }
     }
 
-    pub fn set_shards(&mut self, shards: u16) {
+    pub(crate) fn set_shards(&mut self, shards: u16) {
         let shards = usize::from(shards);
         self.config.shards = Some(shards);
         self.compared = vec![(0, 0); shards];
@@ -475,17 +475,17 @@ impl Machine {
     }
 
     /// 0 while the node is down.
-    pub fn running_cores(&self) -> u16 {
+    pub(crate) fn running_cores(&self) -> u16 {
         self.node().map_or(0, Node::cores)
     }
 
     /// The core that owns a shard.
-    pub fn home_of(&self, shard: u16) -> u16 {
+    pub(crate) fn home_of(&self, shard: u16) -> u16 {
         home_of(usize::from(shard), self.config.shards.unwrap_or(1), self.config.cores)
     }
 
     /// Allocates a connection ID in the lowest free slot.
-    pub fn take_slot(&mut self, core: u16) -> ConnId {
+    pub(crate) fn take_slot(&mut self, core: u16) -> ConnId {
         let free = self.slots.iter().position(|slot| slot.wire.is_none());
         let index = free.unwrap_or_else(|| {
             self.slots.push(Slot::default());
@@ -498,15 +498,15 @@ impl Machine {
         ConnId { index: index as u32, generation: slot.generation }
     }
 
-    pub fn core_of(&self, conn: ConnId) -> u16 {
+    pub(crate) fn core_of(&self, conn: ConnId) -> u16 {
         self.slots.get(conn.index as usize).map_or(0, |slot| slot.core)
     }
 
-    pub fn set_wire(&mut self, conn: ConnId, wire: u64) {
+    pub(crate) fn set_wire(&mut self, conn: ConnId, wire: u64) {
         self.slots[conn.index as usize].wire = Some(wire);
     }
 
-    pub fn wire_of(&self, conn: ConnId) -> Option<u64> {
+    pub(crate) fn wire_of(&self, conn: ConnId) -> Option<u64> {
         let slot = self.slots.get(conn.index as usize)?;
         slot.wire.filter(|_| slot.generation == conn.generation)
     }
@@ -517,7 +517,7 @@ impl Machine {
         self.slots.iter().filter(|slot| slot.wire.is_some()).count()
     }
 
-    pub fn free_slot(&mut self, conn: ConnId) {
+    pub(crate) fn free_slot(&mut self, conn: ConnId) {
         self.slots[conn.index as usize].wire = None;
     }
 }

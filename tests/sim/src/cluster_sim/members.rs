@@ -23,7 +23,7 @@ impl World {
         nodes.map(|member| member.node.0 as usize - 1).collect()
     }
 
-    pub fn newest_leader(&self) -> Option<usize> {
+    pub(crate) fn newest_leader(&self) -> Option<usize> {
         let term = |machine: &Machine| {
             let replica = machine.node()?.core(0).see().replica(0)?;
             (replica.role == Role::Leader && machine.shards() == self.plan.shards)
@@ -33,7 +33,7 @@ impl World {
     }
 
     /// A new machine asks to join until it gets a node ID.
-    pub fn begin_join(&mut self) {
+    pub(crate) fn begin_join(&mut self) {
         let is_full = self.members().len() + 1 >= NODES_MAX;
         if self.joining.is_some() || is_full || self.machines.len() >= MACHINES_MAX {
             return;
@@ -41,7 +41,7 @@ impl World {
         self.add_machine();
     }
 
-    pub fn add_machine(&mut self) {
+    pub(crate) fn add_machine(&mut self) {
         let number = self.machines.len();
         self.machines.push(Machine::new(
             number,
@@ -58,7 +58,7 @@ impl World {
         self.after(1, Event::Admit);
     }
 
-    pub fn on_admit(&mut self) -> Result<(), String> {
+    pub(crate) fn on_admit(&mut self) -> Result<(), String> {
         let Some(number) = self.joining else { return Ok(()) };
         let directory = self.machines[number].directory();
         let welcomes = self.machines.iter().filter_map(|it| Some((it.shards(), it.node()?)));
@@ -85,7 +85,7 @@ impl World {
         Ok(())
     }
 
-    pub fn remove_member(&mut self, machine: usize) {
+    pub(crate) fn remove_member(&mut self, machine: usize) {
         let members = self.members();
         // Keep enough replicas, and a majority of uncorrupted ones.
         let all_intact = self.machines.iter().all(|machine| !machine.is_rotten);
@@ -99,7 +99,7 @@ impl World {
 
     /// Restarts a node at a new address, or all nodes if they have host names (without names that
     /// needs an operator). Skips a sole member, which has no peer to find it.
-    pub fn move_member(&mut self, machine: usize) {
+    pub(crate) fn move_member(&mut self, machine: usize) {
         let members = self.members();
         let has_peers = members.len() > 1 && members.contains(&machine);
         let can_be_found = || self.are_addresses_known() && self.knows_a_peer(machine, &members);
@@ -137,7 +137,7 @@ impl World {
         roster.nodes.iter().all(|member| member.address == address_of(member))
     }
 
-    pub fn drain_member(&mut self, machine: usize) {
+    pub(crate) fn drain_member(&mut self, machine: usize) {
         self.outcome.drained += 1;
         let node = NodeId(machine as u64 + 1);
         let undrains = self.rng.below(2) == 0;
@@ -162,7 +162,7 @@ impl World {
     }
 
     /// Whether no membership change is pending, all addresses are current, and all members agree.
-    pub fn are_members_settled(&self) -> bool {
+    pub(crate) fn are_members_settled(&self) -> bool {
         let members = self.members();
         let Some(first) = members.first().and_then(|machine| self.machines[*machine].node()) else {
             return false;

@@ -26,12 +26,12 @@
 //!   `scans`, `publications` and `damaged_values` script scenarios that random seeds rarely reach,
 //!   some with the clients of `scripted`. `bounds` tests limits.
 
-pub mod archive_slips;
+pub(crate) mod archive_slips;
 pub mod archives;
 pub mod caches;
 mod chains;
 pub mod client;
-pub mod clocks;
+pub(crate) mod clocks;
 mod configuration;
 pub mod crowd;
 #[cfg(test)]
@@ -45,7 +45,7 @@ mod exactly_once;
 pub mod faults;
 mod feature_probes;
 mod gaps;
-pub mod graph;
+pub(crate) mod graph;
 pub mod growth;
 pub mod healing;
 pub mod history;
@@ -59,27 +59,27 @@ pub mod network;
 pub mod nodes;
 pub mod operation;
 pub mod outcome;
-pub mod pins;
+pub(crate) mod pins;
 pub mod plan;
 pub mod planted;
-pub mod probes;
-pub mod register;
+pub(crate) mod probes;
+pub(crate) mod register;
 pub mod rights;
-pub mod rot;
+pub(crate) mod rot;
 mod scripted;
 mod searches;
 mod sessions;
 mod shared_clients;
 pub mod split;
-pub mod spoiling;
+pub(crate) mod spoiling;
 pub mod spread;
 pub mod standby;
 pub mod talk;
 pub mod timeouts;
 pub mod transaction;
 pub mod upgrades;
-pub mod wipes;
-pub mod wires;
+pub(crate) mod wipes;
+pub(crate) mod wires;
 pub mod world;
 
 #[cfg(test)]

@@ -16,12 +16,12 @@ const ETIMEDOUT: i32 = 110;
 
 impl World {
     /// Network latency: usually short, occasionally long.
-    pub fn delay_ns(&mut self) -> u64 {
+    pub(crate) fn delay_ns(&mut self) -> u64 {
         let max_ns = if self.rng.below(50) == 0 { 30_000_000 } else { 200_000 };
         10_000 + self.rng.below(max_ns)
     }
 
-    pub fn find_wire(&mut self, machine: usize, conn: ConnId) -> Option<(u64, usize)> {
+    pub(crate) fn find_wire(&mut self, machine: usize, conn: ConnId) -> Option<(u64, usize)> {
         let start = self.machines[machine].start;
         let wire = self.machines[machine].wire_of(conn)?;
         let local_end = End::Node { machine, start, conn };
@@ -31,13 +31,13 @@ impl World {
     }
 
     /// Allocates a connection endpoint on a core.
-    pub fn new_end(&mut self, (machine, core): (usize, u16)) -> (ConnId, End) {
+    pub(crate) fn new_end(&mut self, (machine, core): (usize, u16)) -> (ConnId, End) {
         let conn = self.machines[machine].take_slot(core);
         (conn, End::Node { machine, start: self.machines[machine].start, conn })
     }
 
     /// Picks the core that accepts a connection, at random.
-    pub fn any_core(&mut self, machine: usize) -> u16 {
+    pub(crate) fn any_core(&mut self, machine: usize) -> u16 {
         match self.machines[machine].cores() {
             1 => 0,
             cores => self.rng.below(u64::from(cores)) as u16,
@@ -45,7 +45,7 @@ impl World {
     }
 
     /// Passes an accepted connection to another core.
-    pub fn hand_on(&mut self, machine: usize, conn: ConnId, to: u16, bytes: Vec<u8>) {
+    pub(crate) fn hand_on(&mut self, machine: usize, conn: ConnId, to: u16, bytes: Vec<u8>) {
         let Some((wire, end)) = self.find_wire(machine, conn) else { return };
         self.machines[machine].free_slot(conn);
         let (conn, other) = self.new_end((machine, to));
@@ -59,7 +59,7 @@ impl World {
         self.add(machine, to, QueuedInput::Received(conn, bytes));
     }
 
-    pub fn on_dial(
+    pub(crate) fn on_dial(
         &mut self,
         (machine, core): (usize, u16),
         start: u32,
@@ -103,7 +103,7 @@ impl World {
         self.add(machine, core, QueuedInput::Secured(conn, Channel { binding, peer }));
     }
 
-    pub fn on_dial_failed(&mut self, caller: (usize, u16), start: u32, attempt: u64) {
+    pub(crate) fn on_dial_failed(&mut self, caller: (usize, u16), start: u32, attempt: u64) {
         if self.machines[caller.0].start == start {
             self.fail_dial(caller, attempt, ETIMEDOUT);
         }
@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Sends bytes in random fragments.
-    pub fn send_bytes(&mut self, wire: u64, end: usize, bytes: Vec<u8>, took_ns: u64) {
+    pub(crate) fn send_bytes(&mut self, wire: u64, end: usize, bytes: Vec<u8>, took_ns: u64) {
         let Some(connection) = self.wires.get_mut(wire) else { return };
         connection.sending[end] = true;
         let mut rest = &bytes[..];
@@ -132,7 +132,7 @@ impl World {
         self.after(delay_ns, Event::Taken { wire, end, bytes });
     }
 
-    pub fn send_parcel(&mut self, wire: u64, to: usize, parcel: Parcel) {
+    pub(crate) fn send_parcel(&mut self, wire: u64, to: usize, parcel: Parcel) {
         self.send_parcel_after(wire, to, parcel, 0);
     }
 
@@ -148,7 +148,7 @@ impl World {
         self.at(at_ns, Event::Arrive { wire, to, parcel });
     }
 
-    pub fn on_arrive(&mut self, wire: u64, to: usize, parcel: Parcel) -> Result<(), String> {
+    pub(crate) fn on_arrive(&mut self, wire: u64, to: usize, parcel: Parcel) -> Result<(), String> {
         let held = self.wires.is_held(wire, to);
         let Some(connection) = self.wires.get_mut(wire) else { return Ok(()) };
         if connection.broken || !connection.alive[to] {
@@ -184,7 +184,7 @@ impl World {
     }
 
     /// Completes a send: returns the buffer to the sender, or reports the failure.
-    pub fn on_taken(&mut self, wire: u64, end: usize, bytes: Vec<u8>) {
+    pub(crate) fn on_taken(&mut self, wire: u64, end: usize, bytes: Vec<u8>) {
         let is_unread = self.wires.unread == Some(wire);
         let Some(connection) = self.wires.get_mut(wire) else { return };
         if !connection.alive[end] || is_unread {
@@ -201,13 +201,13 @@ impl World {
     }
 
     /// Closes one end. The peer notices after the bytes in flight.
-    pub fn close_end(&mut self, wire: u64, end: usize) {
+    pub(crate) fn close_end(&mut self, wire: u64, end: usize) {
         self.wires.leave(wire, end);
         self.send_parcel(wire, 1 - end, Parcel::Gone);
     }
 
     /// Breaks a connection. Each end notices after its own delay.
-    pub fn break_wire(&mut self, wire: u64) {
+    pub(crate) fn break_wire(&mut self, wire: u64) {
         let Some(connection) = self.wires.get_mut(wire).filter(|connection| !connection.broken)
         else {
             return;
@@ -221,7 +221,7 @@ impl World {
         }
     }
 
-    pub fn on_broken(&mut self, wire: u64, end: usize) {
+    pub(crate) fn on_broken(&mut self, wire: u64, end: usize) {
         let Some(connection) = self.wires.get_mut(wire).filter(|connection| connection.alive[end])
         else {
             return;
@@ -239,14 +239,14 @@ impl World {
         }
     }
 
-    pub fn on_time_out(&mut self, wire: u64) {
+    pub(crate) fn on_time_out(&mut self, wire: u64) {
         if self.wires.cut_ones().contains(&wire) {
             self.break_wire(wire);
         }
     }
 
     /// Delivers held parcels whose path is open again.
-    pub fn let_go(&mut self) -> Result<(), String> {
+    pub(crate) fn let_go(&mut self) -> Result<(), String> {
         for wire in self.wires.ids() {
             for to in 0..2 {
                 while !self.wires.is_held(wire, to)
@@ -260,7 +260,7 @@ impl World {
         Ok(())
     }
 
-    pub fn unstall(&mut self, wire: u64) -> Result<(), String> {
+    pub(crate) fn unstall(&mut self, wire: u64) -> Result<(), String> {
         if let Some(connection) = self.wires.get_mut(wire) {
             connection.stalled = false;
         }

@@ -10,8 +10,8 @@ use super::wires::Parcel;
 use super::world::{Event, World};
 use crate::sim::node::{Effect, Node, QueuedInput};
 
-pub const EIO: i32 = 5;
-pub const ENOSPC: i32 = 28;
+pub(crate) const EIO: i32 = 5;
+pub(crate) const ENOSPC: i32 = 28;
 const SHARDS_CHECKED_MAX: usize = 8;
 const POLL_NS: u64 = 1_000_000;
 
@@ -19,7 +19,7 @@ const POLL_NS: u64 = 1_000_000;
 const SPINS_MAX: usize = 100_000;
 
 impl World {
-    pub fn boot(&mut self, machine: usize) -> Result<(), String> {
+    pub(crate) fn boot(&mut self, machine: usize) -> Result<(), String> {
         if self.machines[machine].is_lost {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl World {
         self.after(downtime_ns, Event::Boot { machine, start });
     }
 
-    pub fn schedule_turn(&mut self, machine: usize, core: u16, at_ns: u64) {
+    pub(crate) fn schedule_turn(&mut self, machine: usize, core: u16, at_ns: u64) {
         let at_ns = at_ns.max(self.now_ns);
         let host = &self.machines[machine];
         if host.turns[usize::from(core)].is_some_and(|(other_ns, _)| other_ns <= at_ns) {
@@ -81,7 +81,7 @@ impl World {
         self.machines[machine].turns[usize::from(core)] = Some(event_key);
     }
 
-    pub fn schedule_soon(&mut self, machine: usize, core: u16) {
+    pub(crate) fn schedule_soon(&mut self, machine: usize, core: u16) {
         let delay_ns = self.rng.below(20_000);
         self.schedule_turn(machine, core, self.now_ns + delay_ns);
     }
@@ -95,18 +95,18 @@ impl World {
     }
 
     /// Queues input for the core that owns `conn`.
-    pub fn add_for(&mut self, machine: usize, conn: ConnId, input: QueuedInput) {
+    pub(crate) fn add_for(&mut self, machine: usize, conn: ConnId, input: QueuedInput) {
         let core = self.machines[machine].core_of(conn);
         self.add(machine, core, input);
     }
 
-    pub fn add_to_all(&mut self, machine: usize, input: impl Fn() -> QueuedInput) {
+    pub(crate) fn add_to_all(&mut self, machine: usize, input: impl Fn() -> QueuedInput) {
         if self.machines[machine].is_up() {
             (0..self.machines[machine].cores()).for_each(|core| self.add(machine, core, input()));
         }
     }
 
-    pub fn on_turn(
+    pub(crate) fn on_turn(
         &mut self,
         (machine, core): (usize, u16),
         start: u32,
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Resumes a turn that was paused after it read the clock.
-    pub fn on_rest(
+    pub(crate) fn on_rest(
         &mut self,
         (machine, core): (usize, u16),
         start: u32,
@@ -283,7 +283,7 @@ impl World {
         }
     }
 
-    pub fn on_disk(
+    pub(crate) fn on_disk(
         &mut self,
         (machine, core): (usize, u16),
         start: u32,

@@ -10,10 +10,10 @@ use crate::features::Feature;
 use crate::sim::client::Reply;
 use crate::sim::tally;
 
-pub const REGISTERS: u64 = 3;
-pub const COUNTERS: u64 = 2;
-pub const LISTS: u64 = 2;
-pub const PAIRS: u64 = 2;
+pub(crate) const REGISTERS: u64 = 3;
+pub(crate) const COUNTERS: u64 = 2;
+pub(crate) const LISTS: u64 = 2;
+pub(crate) const PAIRS: u64 = 2;
 
 /// Padding after a value, to make the log grow.
 const FILLER_BYTES_MAX: u64 = 600;
@@ -273,7 +273,7 @@ fn parse_value(reply: &Reply) -> Result<Option<u64>, String> {
 }
 
 /// The refusal reason for an aborted EXEC.
-pub const WATCHED: &str = "a watched key has changed";
+pub(crate) const WATCHED: &str = "a watched key has changed";
 
 /// Returns the reason if the replies show that the operation had no effect. A PUBLISH after a
 /// refused write may still have run.
@@ -344,6 +344,6 @@ pub(super) fn has_refused_script(reply: &Reply) -> bool {
 }
 
 /// Refuses a multi-shard read. Valid only after READONLY.
-pub const UNALIGNED: &str = "LOADING This follower is catching up";
+pub(crate) const UNALIGNED: &str = "LOADING This follower is catching up";
 /// A standby is loading, or a follower has yet to apply that load. Only the latter needs READONLY.
 pub(super) const STANDBY_LOADING: &str = "LOADING Redis is loading";

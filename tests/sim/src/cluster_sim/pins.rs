@@ -10,7 +10,7 @@ use crate::sim::node::Node;
 
 impl World {
     /// One at a time, and only where every core of every node knows the pin.
-    pub fn replace_key(&mut self, machine: usize) {
+    pub(crate) fn replace_key(&mut self, machine: usize) {
         let knows_pin = |other: &Machine| {
             let has_pin = |node: &Node, core| {
                 let roster = node.core(core).see().roster();
@@ -32,7 +32,7 @@ impl World {
     }
 
     /// Checks that a node with a wrong key has received no new entry of the shard.
-    pub fn look_at_pin(&self, machine: usize, shard: u16) -> Result<(), String> {
+    pub(crate) fn look_at_pin(&self, machine: usize, shard: u16) -> Result<(), String> {
         let host = &self.machines[machine];
         let Some(barred) = &host.barred_behind else { return Ok(()) };
         match last_entry(host, shard).filter(|last| *last > barred[usize::from(shard)]) {

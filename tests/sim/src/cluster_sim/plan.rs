@@ -162,69 +162,69 @@ impl Plan {
         (TIMEOUTS_MS[rng.below(TIMEOUTS_MS.len() as u64) as usize], rng.below(3) == 0)
     }
 
-    pub fn buggifies(seed: u64) -> bool {
+    pub(crate) fn buggifies(seed: u64) -> bool {
         Rng::new(seed ^ 0x000B_1661_F1E5).below(2) == 0
     }
 
-    pub fn waits_of(seed: u64) -> bool {
+    pub(crate) fn waits_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x00AC_CED0_0A17).below(3) == 0
     }
 
-    pub fn ending_keys_of(seed: u64) -> bool {
+    pub(crate) fn ending_keys_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0E4D_1465_0000).below(2) == 0
     }
 
-    pub fn tells_of(seed: u64) -> bool {
+    pub(crate) fn tells_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0011_57E4_0E45).below(2) == 0
     }
 
-    pub fn ends_of(seed: u64) -> bool {
+    pub(crate) fn ends_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0E2D_0F51_DE00).below(2) == 0
     }
 
-    pub fn tallies_of(seed: u64) -> bool {
+    pub(crate) fn tallies_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x007A_111E_5000).below(2) == 0
     }
 
-    pub fn documents_of(seed: u64) -> bool {
+    pub(crate) fn documents_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x00D0_C5B1_0000).below(3) == 0
     }
 
-    pub fn proves_of(seed: u64) -> bool {
+    pub(crate) fn proves_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0000_70CE_0A11).below(3) > 0
     }
 
-    pub fn redirects_of(seed: u64) -> bool {
+    pub(crate) fn redirects_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0000_5107_3FFF).below(4) == 0
     }
 
-    pub fn named_of(seed: u64) -> bool {
+    pub(crate) fn named_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0000_0DB1_0DB2).below(2) == 0
     }
 
     /// The percentage of multi-key operations.
-    pub fn transactions_of(seed: u64) -> u64 {
+    pub(crate) fn transactions_of(seed: u64) -> u64 {
         [0, 25, 50, 75][Rng::new(seed ^ 0x0007_EA25_AC71_0A50).below(4) as usize]
     }
 
     /// Older binaries cannot convert a standalone server.
-    pub fn grows_of(seed: u64) -> bool {
+    pub(crate) fn grows_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0000_6120_3713).below(5) == 0 && !Plan::upgrades_of(seed)
     }
 
-    pub fn upgrades_of(seed: u64) -> bool {
+    pub(crate) fn upgrades_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x0510_0de5).below(4) == 0
     }
 
     /// Permissions are probed without READONLY, at nodes with the default
     /// `replica-serve-stale-data`.
-    pub fn probes_leaders_only(&self) -> bool {
+    pub(crate) fn probes_leaders_only(&self) -> bool {
         self.spreads && self.seed.is_multiple_of(2)
     }
 }
 
 /// Election timeouts to draw from. The default has double weight.
-pub const TIMEOUTS_MS: [u64; 4] = [ELECTION_TIMEOUT_MS, 100, ELECTION_TIMEOUT_MS, 1_000];
+pub(crate) const TIMEOUTS_MS: [u64; 4] = [ELECTION_TIMEOUT_MS, 100, ELECTION_TIMEOUT_MS, 1_000];
 
 /// A kind of injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -299,5 +299,5 @@ impl Trouble {
 
     /// This many kinds draw their weights from the main generator. Each later kind has its own, so
     /// adding a kind does not change the runs that omit it.
-    pub const IN_ONE_ROW: usize = 17;
+    pub(crate) const IN_ONE_ROW: usize = 17;
 }

@@ -425,7 +425,7 @@ fn multi_leader_plan(fault: Fault, base: Plan) -> Plan {
 }
 
 /// Whether a seed finds a fault.
-pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
+pub(crate) fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let plan = match crate::planted::OF_CACHES.contains(&fault) {
         true => Plan {
             caches: true,

@@ -17,7 +17,7 @@ const READ_ALL: &str =
     "local\tr={}for\ti=0,5\tdo\tr[i+1]=redis.call('GET','account'..i)end\treturn(r)";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Probe {
+pub(crate) enum Probe {
     /// Moves amounts between accounts in different shards.
     Transfers,
     /// Reads all accounts after READONLY: their sum is 0.
@@ -36,17 +36,17 @@ pub enum Probe {
 }
 
 impl Probe {
-    pub const ALL: [Probe; 8] = {
+    pub(crate) const ALL: [Probe; 8] = {
         use Probe::{ReadsConfig, Script, SetsConfig, Sums, Transfers};
         [Transfers, Sums, Sums, Script, Script, SetsConfig, ReadsConfig, ReadsConfig]
     };
 
-    pub fn of_searches() -> [Probe; 6] {
+    pub(crate) fn of_searches() -> [Probe; 6] {
         use Role::{Changes, Compares, Increments, Queries};
         [Increments, Increments, Queries, Queries, Changes, Compares].map(Probe::Search)
     }
 
-    pub fn think_ns_max(self) -> u64 {
+    pub(crate) fn think_ns_max(self) -> u64 {
         match self {
             Probe::SetsConfig => 1_500_000_000,
             Probe::WritesChain | Probe::ReadsChain => 30_000_000,
@@ -64,7 +64,7 @@ pub struct Probes {
     confirmed: Vec<u64>,
 }
 
-pub fn configure(config: &mut Config, plan: &Plan, machine: usize) {
+pub(crate) fn configure(config: &mut Config, plan: &Plan, machine: usize) {
     if plan.probes && plan.spreads {
         config.discovery.replica_port_offset = 9000;
     }
@@ -75,7 +75,7 @@ pub fn configure(config: &mut Config, plan: &Plan, machine: usize) {
 
 impl World {
     /// The next commands, and a number for their check.
-    pub fn probe_commands(
+    pub(crate) fn probe_commands(
         &mut self,
         probe: Probe,
         connection: u64,
@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Checks the last reply. Returns whether the connection stays.
-    pub fn check_probe(
+    pub(crate) fn check_probe(
         &mut self,
         probe: Probe,
         (number, sent_ns): (u64, u64),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// A write, or a read of the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Access {
+pub(crate) struct Access {
     /// `None` before the first write.
     pub value: Option<u64>,
     pub writes: bool,
@@ -35,7 +35,7 @@ impl ValueSpan {
     }
 }
 
-pub fn check(accesses: &[Access]) -> Result<(), String> {
+pub(crate) fn check(accesses: &[Access]) -> Result<(), String> {
     let mut spans = group_by_value(accesses);
     // An unanswered write that was never read constrains nothing.
     spans.retain(|span| span.reads > 0 || span.first_reply_ns < u64::MAX);

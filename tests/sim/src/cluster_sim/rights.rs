@@ -57,7 +57,7 @@ struct Step {
 }
 
 impl Actor {
-    pub fn on_disconnect(&mut self) {
+    pub(crate) fn on_disconnect(&mut self) {
         let Actor { is_operator, probe, feature_probe, .. } = *self;
         *self = Actor { is_operator, probe, feature_probe, ..Actor::default() };
     }
@@ -68,7 +68,7 @@ impl Actor {
 }
 
 impl World {
-    pub fn add_actors(&mut self) {
+    pub(crate) fn add_actors(&mut self) {
         for number in 0..=PROBES {
             let mut client = Client::listener();
             client.actor = Some(Actor { is_operator: number == 0, ..Actor::default() });
@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    pub fn add_probes(&mut self, probes: impl IntoIterator<Item = Probe>) {
+    pub(crate) fn add_probes(&mut self, probes: impl IntoIterator<Item = Probe>) {
         for probe in probes {
             let mut client = Client::listener();
             client.actor = Some(Actor { probe: Some(probe), ..Actor::default() });
@@ -84,7 +84,7 @@ impl World {
         }
     }
 
-    pub fn actor_step(&mut self, client: usize) {
+    pub(crate) fn actor_step(&mut self, client: usize) {
         let Some(Actor { is_operator, probe, feature_probe, user, ref step, .. }) =
             self.clients[client].actor
         else {
@@ -192,7 +192,7 @@ impl World {
         SigningKey::new(1).token_until(&format!("u{n}"), until_ms)
     }
 
-    pub fn on_actor_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
+    pub(crate) fn on_actor_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
         self.history.note(self.now_ns, || format!("actor {client}: {}", bytes.escape_ascii()));
         let Some(actor) = &mut self.clients[client].actor else { return Ok(()) };
         actor.received.extend_from_slice(bytes);

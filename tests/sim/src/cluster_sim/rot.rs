@@ -16,7 +16,7 @@ const RETRY_NS_MAX: u64 = 200_000_000;
 impl World {
     /// Flips a bit in a checkpoint, or in a log record that later records mark durable. A majority
     /// of the disks stays intact.
-    pub fn rot(&mut self, machine: usize) {
+    pub(crate) fn rot(&mut self, machine: usize) {
         let corrupt = self.machines.iter().filter(|machine| machine.is_rotten).count()
             + self.founders_awaiting(machine);
         let max_corrupt = match self.plan.spreads {
@@ -63,7 +63,7 @@ impl World {
     }
 
     /// Handles a corrupt node's refused start. The error must locate the corruption.
-    pub fn lose_rotten(&mut self, machine: usize, error: &str) -> Result<(), String> {
+    pub(crate) fn lose_rotten(&mut self, machine: usize, error: &str) -> Result<(), String> {
         let in_file = error.contains(" at offset ") && error.contains(".log");
         // Startup reports corrupt checkpoints before it reads the logs.
         let in_checkpoint = error.contains("no valid checkpoint") || error.contains(".ckpt");

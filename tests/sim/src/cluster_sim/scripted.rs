@@ -12,11 +12,11 @@ use crate::sim::client::{Reply, parse};
 use crate::sim::node::QueuedInput;
 
 #[cfg(test)]
-pub const TIMEOUT_NS: u64 = 20_000 * MS;
+pub(crate) const TIMEOUT_NS: u64 = 20_000 * MS;
 
 /// Three nodes with one shard and one core, without random clients or faults.
 #[cfg(test)]
-pub fn quiet_plan(seed: u64) -> Plan {
+pub(crate) fn quiet_plan(seed: u64) -> Plan {
     Plan { nodes: 3, shards: 1, cores: 1, clients: 0, operations: 0, kinds: 0, ..plan(seed) }
 }
 
@@ -112,14 +112,14 @@ impl World {
 
 /// Runs a scenario on the first `count` seeds.
 #[cfg(test)]
-pub fn on_seeds(count: u64, scenario: fn(u64) -> Result<(), String>) -> Result<(), String> {
+pub(crate) fn on_seeds(count: u64, scenario: fn(u64) -> Result<(), String>) -> Result<(), String> {
     (0..count).try_for_each(|seed| scenario(seed).map_err(|error| format!("seed {seed}: {error}")))
 }
 
 /// A scenario must pass on the first `count` seeds, and fail as expected with the fault planted.
 #[cfg(test)]
 #[track_caller]
-pub fn check_scene(
+pub(crate) fn check_scene(
     count: u64,
     scenario: fn(u64) -> Result<(), String>,
     fault: faults::Fault,

@@ -28,7 +28,7 @@ const UNDECLARED_KEY_SCRIPT: &str =
     "redis.call('HSET',KEYS[1],'p',ARGV[3],'n',ARGV[2])redis.call('DEL',ARGV[1])";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     Increments,
     Queries,
     Changes,
@@ -36,7 +36,7 @@ pub enum Role {
 }
 
 #[derive(Default)]
-pub struct Searches {
+pub(super) struct Searches {
     /// By counter: the highest value that any client has seen.
     floors: [i64; KEYS],
     /// For each step, its parameter and the floors at its start.
@@ -45,7 +45,7 @@ pub struct Searches {
 
 impl Searches {
     /// The number of the step, and its commands.
-    pub fn begin(&mut self, role: Role, rng: &mut Rng, is_new: bool) -> (u64, String) {
+    pub(super) fn begin(&mut self, role: Role, rng: &mut Rng, is_new: bool) -> (u64, String) {
         let [a, b] = [(); 2].map(|()| rng.below(KEYS as u64) as usize);
         let (parameter, text) = match role {
             Role::Increments => (a as i64, format!("HINCRBY counter{a} n 1")),
@@ -94,7 +94,7 @@ impl Searches {
     }
 
     /// `is_current`: no clock has jumped lately, so a leader cannot have answered from the past.
-    pub fn check(
+    pub(super) fn check(
         &mut self,
         role: Role,
         step: u64,

@@ -81,13 +81,13 @@ impl World {
 
     /// Whether this fault may be injected now. A directory set aside during a split would keep its
     /// old shards.
-    pub fn bears_in_split(&self, kind: Trouble) -> bool {
+    pub(crate) fn bears_in_split(&self, kind: Trouble) -> bool {
         self.splits_into.is_none()
             || !matches!(kind, Trouble::OldDirectory | Trouble::Rot | Trouble::Wipe)
     }
 
     /// Adopts the new shard count once the first node has split.
-    pub fn note_split(&mut self, machine: usize) {
+    pub(crate) fn note_split(&mut self, machine: usize) {
         let count = self.machines[machine].shards();
         if count > self.plan.shards {
             self.history.note(self.now_ns, || format!("there are {count} shards"));
@@ -103,7 +103,7 @@ impl World {
     }
 
     /// Runs after each turn. Random faults rarely hit the brief split, so this injects some.
-    pub fn look_at_split(&mut self, machine: usize) {
+    pub(crate) fn look_at_split(&mut self, machine: usize) {
         let host = &self.machines[machine];
         let first = host.node().and_then(|node| node.core(0).see().members(0));
         let one_in = match first.map(|members| members.roster.layout.split) {
@@ -123,11 +123,6 @@ impl World {
             self.stop(victim, true, downtime_ns);
         }
     }
-}
-
-/// Splits a disk as startup does. `tests/tests/server/splits` tests power cuts during this.
-pub fn split_disk(config: &Config, old: Disk, plan: SplitPlan) -> Result<Disk, String> {
-    split_node(&mut config.clone(), old, plan)
 }
 
 /// Also notes the new directory's parent in `config`.

@@ -22,7 +22,7 @@ pub struct CheckpointFaults {
 }
 
 impl World {
-    pub fn spoil_checkpoints(&mut self, machine: usize) {
+    pub(crate) fn spoil_checkpoints(&mut self, machine: usize) {
         let until_ns = self.now_ns + self.rng.below(DURATION_NS_MAX);
         let errno = if self.rng.below(2) == 0 { EIO } else { ENOSPC };
         let percent = [20, 60, 100][self.rng.below(3) as usize];
@@ -30,7 +30,7 @@ impl World {
     }
 
     /// The errno to inject into a checkpoint operation, if any.
-    pub fn spoils(
+    pub(crate) fn spoils(
         &mut self,
         machine: usize,
         core: u16,
@@ -72,7 +72,7 @@ impl World {
     }
 
     /// Whether all members have recovered from injected checkpoint errors.
-    pub fn are_checkpoints_well(&self) -> bool {
+    pub(crate) fn are_checkpoints_well(&self) -> bool {
         let failed = |machine: &Machine| {
             let node = machine.node();
             node.is_some_and(|node| {

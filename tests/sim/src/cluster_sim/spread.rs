@@ -78,14 +78,14 @@ impl World {
     }
 
     /// The operator spreads the leaders, and leaves the rest to the balancer.
-    pub fn keep_spread(&mut self) {
+    pub(crate) fn keep_spread(&mut self) {
         self.operator.is_steady = true;
         self.operator.wants_single_leader = false;
     }
 
     /// After the faults: awaits placement and reads all shards, repeats that after a full restart,
     /// then returns to one leader.
-    pub fn end_spread(&mut self) -> Result<(), String> {
+    pub(crate) fn end_spread(&mut self) -> Result<(), String> {
         self.keep_spread();
         for has_restarted in [false, true] {
             self.run_until(PLACED_NS_MAX, "shards in their places", World::is_placed)?;
@@ -113,7 +113,7 @@ impl World {
     }
 
     /// Whether membership is stable and each shard is placed as the roster specifies.
-    pub fn is_placed(&self) -> bool {
+    pub(crate) fn is_placed(&self) -> bool {
         let Some(roster) =
             self.roster().filter(|it| it.layout.is_spread() && it.layout.is_balanced)
         else {
@@ -157,7 +157,7 @@ impl World {
 }
 
 /// Adds hash tags for spread leaders: one pair's keys share a slot, as do the tally's.
-pub fn with_tags(words: &str) -> String {
+pub(crate) fn with_tags(words: &str) -> String {
     let tag = |word: &str| match word {
         "a1" | "b1" => format!("{{pair}}{word}"),
         _ => word.replace("tally:", "{tally}:"),

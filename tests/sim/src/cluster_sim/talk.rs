@@ -29,10 +29,10 @@ const TTL_MS_MAX: u64 = 2_000;
 /// Follower reads per connection.
 const READS_MAX: u64 = 30;
 /// Between the ports of a machine's cores: more than there are machines.
-pub const PORT_STEP: u16 = 100;
+pub(crate) const PORT_STEP: u16 = 100;
 
 impl World {
-    pub fn client_step(&mut self, client: usize) {
+    pub(crate) fn client_step(&mut self, client: usize) {
         let state = &self.clients[client];
         if state.transcript.is_some() {
             return;
@@ -249,7 +249,7 @@ impl World {
     }
 
     /// Connects if necessary. On failure, schedules another attempt and returns false.
-    pub fn connect_client(&mut self, client: usize) -> bool {
+    pub(crate) fn connect_client(&mut self, client: usize) -> bool {
         if self.clients[client].wire.is_some() {
             return true;
         }
@@ -338,7 +338,7 @@ impl World {
         }
     }
 
-    pub fn on_client_dropped(&mut self, client: usize, wire: u64) {
+    pub(crate) fn on_client_dropped(&mut self, client: usize, wire: u64) {
         self.wires.leave(wire, 0);
         if self.clients[client].wire != Some(wire) {
             return;
@@ -353,7 +353,7 @@ impl World {
     }
 
     /// Times the client out, unless it has reconnected or received a reply meanwhile.
-    pub fn on_patience(&mut self, client: usize, connection: u64, answers: u64) {
+    pub(crate) fn on_patience(&mut self, client: usize, connection: u64, answers: u64) {
         let state = &self.clients[client];
         let waits = state.connection == connection && state.answers == answers;
         if !waits || state.asked.is_empty() || self.patient {
@@ -364,7 +364,7 @@ impl World {
     }
 
     /// Disconnects the client, which reconnects to a random machine.
-    pub fn drop_client(&mut self, client: usize) {
+    pub(crate) fn drop_client(&mut self, client: usize) {
         self.disconnect_client(client, None);
     }
 
@@ -376,7 +376,7 @@ impl World {
         self.schedule_reconnect(client, to);
     }
 
-    pub fn on_client_bytes(
+    pub(crate) fn on_client_bytes(
         &mut self,
         client: usize,
         wire: u64,

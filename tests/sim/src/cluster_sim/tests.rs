@@ -5,7 +5,7 @@ use super::faults::FaultMix;
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
 use super::planted::SEEDS_MAX;
-pub use super::planted::plan;
+pub(super) use super::planted::plan;
 use super::register::{Access, check};
 use super::world::{World, run};
 

@@ -22,12 +22,12 @@ impl Timeouts {
 }
 
 impl World {
-    pub fn retime_later(&mut self) {
+    pub(crate) fn retime_later(&mut self) {
         let delay_ns = self.timeouts.rng.below(PERIOD_NS);
         self.after(delay_ns, Event::Retime);
     }
 
-    pub fn retime(&mut self) {
+    pub(crate) fn retime(&mut self) {
         if self.calm {
             return;
         }
@@ -46,7 +46,7 @@ impl World {
         self.retime_later();
     }
 
-    pub fn retime_one(&mut self, machine: usize) {
+    pub(crate) fn retime_one(&mut self, machine: usize) {
         if self.machines[machine].config.election_timeout_ms != self.timeouts.now_ms {
             let downtime_ns = self.timeouts.rng.below(20_000_000);
             self.stop(machine, false, downtime_ns);
@@ -54,7 +54,7 @@ impl World {
     }
 
     /// Restarts the nodes that still have an old timeout.
-    pub fn retime_the_rest(&mut self) {
+    pub(crate) fn retime_the_rest(&mut self) {
         (0..self.machines.len()).for_each(|machine| self.retime_one(machine));
     }
 }

@@ -161,7 +161,7 @@ impl Transaction {
     }
 
     /// The elements written on success, each unique to this transaction.
-    pub fn puts(&self) -> Vec<(Object, u64)> {
+    pub(crate) fn puts(&self) -> Vec<(Object, u64)> {
         match *self {
             Transaction::Append { tag, to, .. } => {
                 to.iter().map(|list| (Object::List(list), tag)).collect()
@@ -183,7 +183,10 @@ impl Transaction {
     }
 
     /// Like [`Transaction::puts`], but empty if `observations` show that the source was missing.
-    pub fn puts_having_seen(&self, observations: &[(Object, Observation)]) -> Vec<(Object, u64)> {
+    pub(crate) fn puts_having_seen(
+        &self,
+        observations: &[(Object, Observation)],
+    ) -> Vec<(Object, u64)> {
         let puts = match self {
             Transaction::Copy { .. } => observations.is_empty(),
             _ => !observations

@@ -34,7 +34,7 @@ fn versions_up_to(max_version: u16) -> Versions {
 
 impl World {
     /// Starts the cluster at version 1, on random binaries.
-    pub fn begin_upgrades(&mut self) {
+    pub(crate) fn begin_upgrades(&mut self) {
         for machine in &mut self.machines {
             let [one, other] =
                 [0; 2].map(|_| 1 + self.upgrades.rng.below(VERSION_MAX.into()) as u16);
@@ -47,7 +47,7 @@ impl World {
     }
 
     /// A machine that is to join runs the newest binary.
-    pub fn upgrade_new(&mut self, machine: usize) {
+    pub(crate) fn upgrade_new(&mut self, machine: usize) {
         if self.plan.upgrades {
             self.machines[machine].config.applied = versions_up_to(VERSION_MAX);
         }
@@ -58,7 +58,7 @@ impl World {
         self.after(delay_ns, Event::Upgrade);
     }
 
-    pub fn upgrade(&mut self) {
+    pub(crate) fn upgrade(&mut self) {
         if self.calm {
             return;
         }
@@ -99,7 +99,7 @@ impl World {
     }
 
     /// Restarts the node with a binary that supports versions up to `max_version`.
-    pub fn upgrade_one(&mut self, machine: usize, max_version: u16) {
+    pub(crate) fn upgrade_one(&mut self, machine: usize, max_version: u16) {
         if self.machines[machine].config.applied == versions_up_to(max_version) {
             return;
         }
@@ -115,7 +115,7 @@ impl World {
 
     /// Handles a refused start. It is valid only if the disk is corrupt, or if the binary is too
     /// old for the log; then the node is upgraded.
-    pub fn start_refused(&mut self, machine: usize, error: String) -> Result<(), String> {
+    pub(crate) fn start_refused(&mut self, machine: usize, error: String) -> Result<(), String> {
         let supported = self.machines[machine].config.applied;
         let is_too_old = error.contains("and this binary supports");
         if !is_too_old || supported.contains(self.upgrades.requested) {
@@ -134,7 +134,7 @@ impl World {
     }
 
     /// Upgrades all nodes to the newest binary.
-    pub fn upgrade_the_rest(&mut self) {
+    pub(crate) fn upgrade_the_rest(&mut self) {
         if self.plan.upgrades {
             (0..self.machines.len()).for_each(|machine| self.upgrade_one(machine, VERSION_MAX));
         }
@@ -142,7 +142,7 @@ impl World {
 
     /// Checks that the binary supports the group's version, and that the version has not decreased
     /// since boot.
-    pub fn look_at_version(&mut self, machine: usize, shard: u16) -> Result<(), String> {
+    pub(crate) fn look_at_version(&mut self, machine: usize, shard: u16) -> Result<(), String> {
         let host = &mut self.machines[machine];
         let core = host.home_of(shard);
         let current = host.node().and_then(|node| node.core(core).see().version(shard));

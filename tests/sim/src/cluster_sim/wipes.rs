@@ -10,7 +10,7 @@ const RESTART_NS: u64 = 200_000_000;
 
 impl World {
     /// All members except `survivor` may be hit. While some are wiped, machines restart instead.
-    pub fn wipe_many(&mut self, survivor: usize) {
+    pub(crate) fn wipe_many(&mut self, survivor: usize) {
         if self.machines.iter().any(|it| it.is_wiped()) {
             let downtime_ns = self.back_ns();
             return self.stop(survivor, false, downtime_ns);
@@ -53,7 +53,7 @@ impl World {
     }
 
     /// Whether a start finds a marker file, and no directory. The operator tries again.
-    pub fn awaits_directory(&mut self, machine: usize) -> bool {
+    pub(crate) fn awaits_directory(&mut self, machine: usize) -> bool {
         let is_marked = self.machines[machine].has_marker_file;
         let start = self.machines[machine].start;
         if is_marked {

@@ -94,13 +94,13 @@ impl Wires {
     }
 
     /// Wires with an end at a machine's process.
-    pub fn of_machine(&self, machine: usize) -> Vec<u64> {
+    pub(crate) fn of_machine(&self, machine: usize) -> Vec<u64> {
         let touches_machine = |wire: &Wire| (0..2).any(|end| wire.machine(end) == Some(machine));
         self.all.iter().filter(|(_, wire)| touches_machine(wire)).map(|(id, _)| *id).collect()
     }
 
     /// Closes one end, and removes the wire once both are closed.
-    pub fn leave(&mut self, wire: u64, end: usize) {
+    pub(crate) fn leave(&mut self, wire: u64, end: usize) {
         let Some(connection) = self.all.get_mut(&wire) else { return };
         connection.alive[end] = false;
         if connection.alive == [false; 2] {
@@ -122,7 +122,7 @@ impl Wires {
     }
 
     /// Wires of which a direction is cut.
-    pub fn cut_ones(&self) -> Vec<u64> {
+    pub(crate) fn cut_ones(&self) -> Vec<u64> {
         let cut = |wire: &Wire| (0..2).any(|to| self.is_cut_for(wire, to));
         self.all.iter().filter(|(_, wire)| cut(wire)).map(|(id, _)| *id).collect()
     }

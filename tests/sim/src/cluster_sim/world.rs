@@ -222,7 +222,7 @@ impl World {
         World::with_hosts(plan, Hosts::default())
     }
 
-    pub fn with_hosts(plan: Plan, hosts: Hosts) -> Result<World, String> {
+    pub(crate) fn with_hosts(plan: Plan, hosts: Hosts) -> Result<World, String> {
         let mut rng = Rng::new(plan.seed);
         let count = if plan.grows { 1 } else { plan.nodes as usize };
         // Without `roomy`, a lagging node may need entries that the logs have dropped.
@@ -409,7 +409,7 @@ impl World {
     }
 
     /// Runs until `done`, or fails after `within_ns`.
-    pub fn run_until(
+    pub(crate) fn run_until(
         &mut self,
         within_ns: u64,
         awaited: &str,
@@ -429,7 +429,7 @@ impl World {
         Ok(())
     }
 
-    pub fn run_for(&mut self, ns: u64) -> Result<(), String> {
+    pub(crate) fn run_for(&mut self, ns: u64) -> Result<(), String> {
         let until_ns = self.now_ns + ns;
         while self.now_ns < until_ns {
             self.step()?;
@@ -438,7 +438,7 @@ impl World {
     }
 
     /// Ends exactly at this time.
-    pub fn run_to(&mut self, at_ns: u64) -> Result<(), String> {
+    pub(crate) fn run_to(&mut self, at_ns: u64) -> Result<(), String> {
         while self.events.first_key_value().is_some_and(|((next_ns, _), _)| *next_ns <= at_ns) {
             self.step()?;
         }
@@ -451,7 +451,7 @@ impl World {
     }
 
     /// Describes every node's state, for failure reports.
-    pub fn sight(&self) -> String {
+    pub(crate) fn sight(&self) -> String {
         let nodes = self.machines.iter().map(|machine| match machine.node() {
             Some(node) => {
                 let owner = |shard| node.core(machine.home_of(shard));

@@ -15,25 +15,25 @@ use crate::sim::quiet::InstantNode;
 use crate::sim::recovery::recover_disk;
 
 /// Two shards are on the first core, so that it writes several records at once.
-pub const SHARDS: usize = 3;
+pub(super) const SHARDS: usize = 3;
 
 /// A shard of each core.
 const SHARD_BY_CORE: [usize; 2] = [0, 2];
 
 /// How the process that wrote the directory ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub(super) enum Ending {
     Stopped,
     Killed,
 }
 
 /// A digest of each shard's data.
-pub type State = Vec<String>;
+pub(super) type State = Vec<String>;
 
 /// What was recovered: the data, and the checkpoints that are damaged.
-pub type Found = (State, Vec<String>);
+pub(super) type Found = (State, Vec<String>);
 
-pub struct Image {
+pub(super) struct Image {
     pub disk: Disk,
     pub config: Config,
     /// The data of the undamaged directory.
@@ -85,7 +85,7 @@ fn config() -> Config {
 impl Image {
     /// Every type, a transaction over both shards, two checkpoints of each shard, and after them a
     /// log with a restart in the middle.
-    pub fn small(ending: Ending) -> Image {
+    pub(super) fn small(ending: Ending) -> Image {
         let config = config();
         let mut node = InstantNode::start(&config, Disk::default()).expect("it starts");
         let write = |node: &mut InstantNode, round: &str| {
@@ -112,7 +112,7 @@ impl Image {
     }
 
     /// Several segments per log, some of them recycled.
-    pub fn long() -> Image {
+    pub(super) fn long() -> Image {
         let config = config();
         let mut node = InstantNode::start(&config, Disk::default()).expect("it starts");
         let large = "x".repeat(30_000);
@@ -142,14 +142,14 @@ impl Image {
     }
 
     /// A start with one bit flipped.
-    pub fn recover_with(&self, flip: &Flip) -> Result<Found, String> {
+    pub(crate) fn recover_with(&self, flip: &Flip) -> Result<Found, String> {
         let mut disk = self.disk.copy();
         flip.apply(&mut disk);
         state_of(&self.config, &mut disk)
     }
 
     /// The data without the last entry in the log of this core.
-    pub fn without_last(&self, core: u16) -> State {
+    pub(crate) fn without_last(&self, core: u16) -> State {
         let (mut state, shard) = (self.whole.clone(), SHARD_BY_CORE[usize::from(core)]);
         state[shard].clone_from(&self.before_last_write[shard]);
         state
@@ -169,11 +169,11 @@ fn state_of(config: &Config, disk: &mut Disk) -> Result<Found, String> {
     Ok((state(&recovered.shards), std::mem::take(&mut disk.damaged)))
 }
 
-pub fn hasher() -> Hasher64 {
+pub(super) fn hasher() -> Hasher64 {
     Hasher64::new([1, 2, 3, 4])
 }
 
-pub fn state(shards: &Shards) -> State {
+pub(super) fn state(shards: &Shards) -> State {
     let digest = |shard| {
         let mut sum = Digest::default();
         (0..DATABASE_COUNT as u16).for_each(|db| sum ^= digest_of_database(shard, db));

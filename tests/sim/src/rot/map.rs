@@ -21,26 +21,26 @@ const SECTOR_BYTES: usize = 512;
 const NEAR_BYTES: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum File {
+pub(super) enum File {
     Segment { core: u16, number: u64 },
     Checkpoint(String),
 }
 
 impl File {
-    pub fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         match self {
             File::Segment { number, .. } => file_name(*number),
             File::Checkpoint(name) => name.clone(),
         }
     }
 
-    pub fn is_log(&self) -> bool {
+    pub(crate) fn is_log(&self) -> bool {
         matches!(self, File::Segment { .. })
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(super) enum Kind {
     /// Never read, or ignored.
     Unused,
     /// A record of the log, or a segment's header, that begins here.
@@ -59,7 +59,7 @@ pub enum Kind {
 }
 
 #[derive(Clone, Debug)]
-pub struct Flip {
+pub(super) struct Flip {
     pub file: File,
     pub at: usize,
     pub bit: u8,
@@ -68,17 +68,17 @@ pub struct Flip {
 
 impl Flip {
     /// Whether a start may skip the byte, since checkpoints and the log's summary stand for it.
-    pub fn is_summarized(&self, disk: &Disk) -> bool {
+    pub(crate) fn is_summarized(&self, disk: &Disk) -> bool {
         let File::Segment { core, number } = self.file else { return false };
         disk.is_summarized(Bit { core, segment: number, at: 8 * self.at })
     }
 
-    pub fn apply(&self, disk: &mut Disk) {
+    pub(super) fn apply(&self, disk: &mut Disk) {
         self.bytes_of_file(disk)[self.at] ^= 1 << self.bit;
     }
 
     /// Whether the byte lies deep in a run of zeros.
-    pub fn is_in_padding(&self, disk: &mut Disk) -> bool {
+    pub(crate) fn is_in_padding(&self, disk: &mut Disk) -> bool {
         let bytes = self.bytes_of_file(disk);
         let near = bytes.get(self.at.saturating_sub(NEAR_BYTES)..self.at + NEAR_BYTES);
         near.is_some_and(|near| near.iter().all(|byte| *byte == 0))
@@ -94,12 +94,12 @@ impl Flip {
 }
 
 /// One flip per byte, or per sector in unwritten space.
-pub fn flips(image: &Image) -> Vec<Flip> {
+pub(crate) fn flips(image: &Image) -> Vec<Flip> {
     flips_thinned(image, 1)
 }
 
 /// Like [`flips`], but only every `step` bytes.
-pub fn flips_thinned(image: &Image, step: usize) -> Vec<Flip> {
+pub(crate) fn flips_thinned(image: &Image, step: usize) -> Vec<Flip> {
     let mut flips = flips_of_logs(image, step);
     flips.extend(flips_of_checkpoints(image, step));
     flips

@@ -17,14 +17,14 @@ use harness::client::encode;
 use super::client::{Reply, parse};
 
 /// Clients of this kind in a run that has any.
-pub const CACHES: usize = 2;
+pub(crate) const CACHES: usize = 2;
 /// Timeout for the audit's replies, and again for pushes in flight.
-pub const AUDIT_NS_MAX: u64 = 5_000_000_000;
+pub(crate) const AUDIT_NS_MAX: u64 = 5_000_000_000;
 
 const MODES: [&str; 5] = ["", " NOLOOP", " OPTIN", " OPTOUT", " BCAST"];
 
 /// Switches notifications on. A third of the seeds has a table that overflows.
-pub fn configure(config: &mut Config, seed: u64) {
+pub(crate) fn configure(config: &mut Config, seed: u64) {
     config.notified = Classes::KEYEVENT | Classes::STRING;
     config.tracked_keys_max = [5, 0, 1000][Rng::new(seed).below(3) as usize];
 }
@@ -79,16 +79,16 @@ impl Cache {
         }
     }
 
-    pub fn on_disconnect(&mut self) {
+    pub(crate) fn on_disconnect(&mut self) {
         self.session = Session::default();
     }
 
     /// Whether the client has something to send. `is_busy`: the other clients are still at work.
-    pub fn wants_step(&self, is_busy: bool) -> bool {
+    pub(crate) fn wants_step(&self, is_busy: bool) -> bool {
         self.session.expected.is_empty() && (is_busy || self.is_auditing && !self.is_audited())
     }
 
-    pub fn is_audited(&self) -> bool {
+    pub(crate) fn is_audited(&self) -> bool {
         self.session.is_audited
     }
 
@@ -136,7 +136,7 @@ impl Cache {
     }
 
     /// Handles server input. Returns false if the node refuses to serve this client.
-    pub fn on_bytes(&mut self, bytes: &[u8]) -> Result<bool, String> {
+    pub(crate) fn on_bytes(&mut self, bytes: &[u8]) -> Result<bool, String> {
         self.session.received.extend_from_slice(bytes);
         while let Some((reply, len)) = parse(&self.session.received)? {
             let is_push = self.session.received.drain(..len).next() == Some(b'>');

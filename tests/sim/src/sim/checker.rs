@@ -120,7 +120,7 @@ impl Checker {
     }
 
     /// An operation was answered.
-    pub fn on_done(
+    pub(crate) fn on_done(
         &mut self,
         client: usize,
         pending: &PendingOperation,
@@ -205,7 +205,7 @@ impl Checker {
     }
 
     /// An operation is sent.
-    pub fn on_asked(&mut self, operation: &Operation) {
+    pub(crate) fn on_asked(&mut self, operation: &Operation) {
         if let Operation::Stream(operation) = operation {
             self.streams.on_asked(*operation);
         }
@@ -219,7 +219,7 @@ impl Checker {
 
     /// Records a pipeline whose replies were lost in a crash. Of its writes to each shard, only a
     /// prefix may have taken effect.
-    pub fn on_lost(&mut self, client: usize, pending: &[PendingOperation], now_ns: u64) {
+    pub(crate) fn on_lost(&mut self, client: usize, pending: &[PendingOperation], now_ns: u64) {
         let set = pending.iter().filter_map(|pending| match pending.operation {
             Operation::SetOwn { key, value } => Some((key, value)),
             _ => None,
@@ -410,14 +410,14 @@ impl Checker {
     }
 
     /// Discards the final queue reads after a crash, so that they can be repeated.
-    pub fn forget_rest(&mut self) {
+    pub(crate) fn forget_rest(&mut self) {
         for item in self.items.values_mut().filter(|item| item.popped == Some(AT_THE_END)) {
             item.popped = None;
         }
     }
 
     /// Call after all replies, the final queue reads, and then a final read of the balances.
-    pub fn check_end(&self) -> Result<(), String> {
+    pub(crate) fn check_end(&self) -> Result<(), String> {
         self.accounts.check()?;
         self.check_queues()
     }

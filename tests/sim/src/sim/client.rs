@@ -30,7 +30,7 @@ pub struct PendingOperation {
 
 impl PendingOperation {
     /// Whether a pop timed out, with a timeout longer than any pause of a core.
-    pub fn has_waited(&self) -> bool {
+    pub(crate) fn has_waited(&self) -> bool {
         let is_long =
             matches!(self.operation, Operation::Pop { timeout_ms, .. } if timeout_ms >= 20);
         is_long && matches!(self.replies[..], [Reply::Null])
@@ -60,12 +60,12 @@ pub struct Client {
 
 impl Client {
     /// Whether bytes sent on `conn` reach this client.
-    pub fn hears(&self, conn: ConnId) -> bool {
+    pub(crate) fn hears(&self, conn: ConnId) -> bool {
         !self.gone && self.connected.is_some_and(|(_, current)| current == conn)
     }
 
     /// Takes bytes of the server; returns the operations that they complete.
-    pub fn on_bytes(&mut self, bytes: &[u8]) -> Result<Vec<PendingOperation>, String> {
+    pub(crate) fn on_bytes(&mut self, bytes: &[u8]) -> Result<Vec<PendingOperation>, String> {
         self.received.extend_from_slice(bytes);
         let (mut used, mut done) = (0, Vec::new());
         while let Some((reply, len)) = parse(&self.received[used..])? {
@@ -81,7 +81,7 @@ impl Client {
     }
 
     /// Returns the operations in flight, whose outcome is unknown.
-    pub fn disconnect(&mut self) -> Vec<PendingOperation> {
+    pub(crate) fn disconnect(&mut self) -> Vec<PendingOperation> {
         self.connected = None;
         self.ended = false;
         self.gone = false;

@@ -9,7 +9,7 @@ use server_core::core::Core;
 
 /// With some seeds, a client moves after its first command for another core. Like ordering, that is
 /// off for the planted faults of other layers.
-pub fn configure(config: &mut Config, seed: u64) {
+pub(crate) fn configure(config: &mut Config, seed: u64) {
     if seed % 13 >= 8 && crate::ordering::is_enabled() {
         config.client_move_threshold = 1;
     }
@@ -25,17 +25,17 @@ pub(super) struct MovedSockets {
 }
 
 impl MovedSockets {
-    pub fn begin(&mut self, conn: ConnId, to: u16, client_id: u64) {
+    pub(super) fn begin(&mut self, conn: ConnId, to: u16, client_id: u64) {
         self.cores.insert(conn, to);
         self.in_transit.push((to, conn, client_id));
     }
 
-    pub fn on_closed(&mut self, conn: ConnId) {
+    pub(crate) fn on_closed(&mut self, conn: ConnId) {
         self.cores.remove(&conn);
     }
 
     /// The core that gets a socket's input.
-    pub fn route(&mut self, conn: ConnId, addressed: u16) -> u16 {
+    pub(super) fn route(&mut self, conn: ConnId, addressed: u16) -> u16 {
         let core = self.cores.get(&conn).copied().unwrap_or(addressed);
         if core != addressed {
             self.redirections.entry(addressed).or_default().insert(core);
@@ -44,11 +44,11 @@ impl MovedSockets {
     }
 
     /// The cores that need a turn for input that was addressed to this one.
-    pub fn take_wakeups(&mut self, addressed: u16) -> impl Iterator<Item = u16> {
+    pub(crate) fn take_wakeups(&mut self, addressed: u16) -> impl Iterator<Item = u16> {
         self.redirections.remove(&addressed).into_iter().flatten()
     }
 
-    pub fn deliver(&mut self, id: u16, core: &mut Core) {
+    pub(super) fn deliver(&mut self, id: u16, core: &mut Core) {
         for (_, conn, client_id) in self.in_transit.extract_if(.., |it| it.0 == id) {
             core.on_client_moved(conn, client_id);
         }

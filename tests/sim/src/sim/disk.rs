@@ -24,7 +24,7 @@ use replication::log::walk::walk_segment;
 use replication::log::{BlockBuffer, LogOperation, SegmentSource};
 use storage::newest::Newest;
 
-pub use self::space::Available;
+pub(crate) use self::space::Available;
 pub(crate) use self::space::small_capacity_bytes;
 use super::files::Files;
 use super::journal::Journal;
@@ -180,7 +180,7 @@ impl Disk {
     }
 
     /// Cores that ever had a log.
-    pub fn log_count(&self) -> u16 {
+    pub(crate) fn log_count(&self) -> u16 {
         self.logs.len() as u16
     }
 
@@ -322,7 +322,7 @@ impl Disk {
     }
 
     /// Deletes or empties a core's newest segment.
-    pub fn lose_newest(&mut self, random: u64) -> Option<LostSegment> {
+    pub(crate) fn lose_newest(&mut self, random: u64) -> Option<LostSegment> {
         let core = (random % self.logs.len().max(1) as u64) as u16;
         let log = self.logs.get_mut(usize::from(core))?;
         // A segment left by a power cut is still empty and unrecorded.
@@ -337,11 +337,12 @@ impl Disk {
         Some(LostSegment { core, number, bytes })
     }
 
-    pub fn bring_back(&mut self, LostSegment { core, number, bytes }: LostSegment) {
+    pub(crate) fn bring_back(&mut self, LostSegment { core, number, bytes }: LostSegment) {
         self.log(core).insert(number, bytes);
     }
 
-    pub fn checkpoint_operation(&self, core: u16, operation: u64) -> Option<&FileOperation> {
+    #[cfg(test)]
+    pub(crate) fn checkpoint_operation(&self, core: u16, operation: u64) -> Option<&FileOperation> {
         match self.in_flight.get(&(core, operation))? {
             InFlight::Checkpoint(operation) => Some(operation),
             _ => None,
@@ -364,7 +365,7 @@ impl Disk {
     }
 
     /// Whether an operation cannot end before the core has written more.
-    pub fn awaits_writes(&self, core: u16, operation: u64) -> bool {
+    pub(crate) fn awaits_writes(&self, core: u16, operation: u64) -> bool {
         let written = self.written_bytes.get(&core).copied().unwrap_or_default();
         matches!(
             self.in_flight.get(&(core, operation)),
@@ -372,16 +373,16 @@ impl Disk {
         )
     }
 
-    pub fn is_preparation(&self, core: u16, operation: u64) -> bool {
+    pub(crate) fn is_preparation(&self, core: u16, operation: u64) -> bool {
         matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Prepare { .. }))
     }
 
-    pub fn is_checkpoint(&self, core: u16, operation: u64) -> bool {
+    pub(crate) fn is_checkpoint(&self, core: u16, operation: u64) -> bool {
         matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Checkpoint(_)))
     }
 
     /// The checkpoint file that an operation creates or fills, and whether it creates it.
-    pub fn checkpoint_made(&self, core: u16, operation: u64) -> Option<(String, bool)> {
+    pub(crate) fn checkpoint_made(&self, core: u16, operation: u64) -> Option<(String, bool)> {
         let Some(InFlight::Checkpoint(operation)) = self.in_flight.get(&(core, operation)) else {
             return None;
         };
@@ -396,7 +397,7 @@ impl Disk {
     }
 
     /// Whether an operation concerns a local or received checkpoint.
-    pub fn is_about_checkpoint(&self, core: u16, operation: u64) -> bool {
+    pub(crate) fn is_about_checkpoint(&self, core: u16, operation: u64) -> bool {
         matches!(
             self.in_flight.get(&(core, operation)),
             Some(InFlight::Checkpoint(_) | InFlight::ReadPiece(_) | InFlight::Verify(_))
@@ -404,28 +405,29 @@ impl Disk {
     }
 
     /// Whether an operation is a shard rebuild.
-    pub fn reads_memory(&self, core: u16, operation: u64) -> bool {
+    pub(crate) fn reads_memory(&self, core: u16, operation: u64) -> bool {
         matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Rebuild(_)))
     }
 
     /// Whether any shard rebuild is in flight.
-    pub fn is_reading_memory(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_reading_memory(&self) -> bool {
         self.in_flight.values().any(|operation| matches!(operation, InFlight::Rebuild(_)))
     }
 
-    pub fn is_archiving(&self, core: u16, operation: u64) -> bool {
+    pub(crate) fn is_archiving(&self, core: u16, operation: u64) -> bool {
         matches!(
             self.in_flight.get(&(core, operation)),
             Some(InFlight::Archive(_) | InFlight::Standby(_))
         )
     }
 
-    pub fn is_log_write(&self, core: u16, operation: u64) -> bool {
+    pub(crate) fn is_log_write(&self, core: u16, operation: u64) -> bool {
         matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Write { .. }))
     }
 
     /// A random bit in the records that later records mark durable.
-    pub fn acknowledged_bit(&self, rng: &mut Rng) -> Option<Bit> {
+    pub(crate) fn acknowledged_bit(&self, rng: &mut Rng) -> Option<Bit> {
         let core = rng.below(self.logs.len().max(1) as u64) as u16;
         let (last, end) = self.durable_end(core)?;
         let log = &self.logs[usize::from(core)];
@@ -465,13 +467,13 @@ impl Disk {
             && self.logs[usize::from(core)].contains_key(&segment)
     }
 
-    pub fn flip(&mut self, Bit { core, segment, at }: Bit) {
+    pub(crate) fn flip(&mut self, Bit { core, segment, at }: Bit) {
         let bytes = self.log(core).get_mut(&segment).expect("segments stay");
         Arc::make_mut(bytes)[at / 8] ^= 1 << (at % 8);
     }
 
     /// Each operation in flight suffers `damage`, or random damage if `None`.
-    pub fn cut_power(&mut self, rng: &mut Rng, damage: Option<Damage>) {
+    pub(crate) fn cut_power(&mut self, rng: &mut Rng, damage: Option<Damage>) {
         self.known_used_bytes = None;
         self.interrupt_operations(rng, damage);
         self.journal.replay(&mut self.logs);
@@ -547,7 +549,7 @@ impl Disk {
     }
 
     /// A piece of a core's log, as it is now.
-    pub fn log_piece(&self, request: &LogPieceOrder) -> Result<Vec<u8>, String> {
+    pub(crate) fn log_piece(&self, request: &LogPieceOrder) -> Result<Vec<u8>, String> {
         let log = self.logs.get(usize::from(request.core)).ok_or("no such log")?;
         let bytes = log.get(&request.segment).ok_or("no such segment")?;
         let piece = bytes.get(request.offset as usize..).and_then(|rest| rest.get(..request.len));

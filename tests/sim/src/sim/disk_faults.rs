@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use engine::rng::Rng;
 
-pub struct DiskFaults {
+pub(super) struct DiskFaults {
     /// The operation that fails.
     pub failing: Option<u64>,
     /// There is no space for segments and checkpoints in this time.
@@ -14,7 +14,7 @@ pub struct DiskFaults {
 }
 
 impl DiskFaults {
-    pub fn random(rng: &mut Rng, small_bytes: Option<u64>) -> DiskFaults {
+    pub(super) fn random(rng: &mut Rng, small_bytes: Option<u64>) -> DiskFaults {
         let failing = (rng.below(4) == 0).then(|| 1 + rng.below(200));
         let full_ns = if small_bytes.is_some() {
             0..rng.below(3_000_000_000)

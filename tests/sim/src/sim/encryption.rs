@@ -16,12 +16,13 @@ use crate::features::Feature;
 const ROTATION_ODDS: u64 = 100;
 
 /// The keyring of the configuration stands for `keys.toml`.
-pub fn configure(config: &mut Config, seed: u64) {
+pub(crate) fn configure(config: &mut Config, seed: u64) {
     config.encryption.keyring = Keyring::new([0; 32], [new_key(&mut Rng::new(seed ^ 0xa7_4e57))]);
 }
 
 /// With a key if `QUORING_TEST_ENCRYPTION` asks for one. All starts of a test have the same keys.
-pub fn as_switched(mut config: Config) -> Config {
+#[cfg(test)]
+pub(crate) fn as_switched(mut config: Config) -> Config {
     thread_local! {
         static KEYRING: Keyring = Keyring::new([0; 32], [new_key(&mut Rng::new(0))]);
     }

@@ -11,19 +11,19 @@ use super::recovery::recover_disk;
 use crate::features::Feature;
 
 /// Streams all usual classes. Short streams are trimmed all the time.
-pub fn configure(config: &mut Config, seed: u64) {
+pub(crate) fn configure(config: &mut Config, seed: u64) {
     let length = &len_max(seed).to_string()[..];
     for (name, value) in [("event-stream-classes", "A"), ("event-stream-max-length", length)] {
         config.set(name, value).expect("the value is valid");
     }
 }
 
-pub fn len_max(seed: u64) -> usize {
+pub(crate) fn len_max(seed: u64) -> usize {
     [5, 40, 1000][Rng::new(seed ^ 0xE7E2_7500).below(3) as usize]
 }
 
 /// No client removes entries, so only the length limit may have done so.
-pub fn check_trimming(added: u64, len: usize, len_max: usize) -> Result<(), String> {
+pub(crate) fn check_trimming(added: u64, len: usize, len_max: usize) -> Result<(), String> {
     match added == len as u64 || len >= len_max {
         true => Ok(()),
         false => Err(format!(
@@ -33,7 +33,7 @@ pub fn check_trimming(added: u64, len: usize, len_max: usize) -> Result<(), Stri
 }
 
 /// Checks the streams that a restart would find, and marks the feature as active if there is one.
-pub fn look_for_stream(config: &Config, disk: &Disk) -> Result<(), String> {
+pub(crate) fn look_for_stream(config: &Config, disk: &Disk) -> Result<(), String> {
     let shards = recover_disk(config, &mut disk.durable(), Hasher64::new([1; 4]))?.shards;
     for shard in shards.held() {
         let key = key_of(shard.id().into(), shards.count()).into_bytes();

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use base::directory::orders::{Piece, PieceOrder};
 use engine::rng::Rng;
-use replication::checkpoint::file::PAGE_BYTES;
 use replication::checkpoint::{CheckpointSource, FileOperation};
 use replication::log::summary::{self, LogSummary};
 use storage::checkpoints::CheckpointDirectory;
 
 /// Small, so that even small files are sent in several pieces.
-pub const PIECE_BYTES: usize = 8192;
+pub(crate) const PIECE_BYTES: usize = 8192;
 
 #[derive(Clone, Debug, Default)]
 struct File {
@@ -38,7 +37,7 @@ pub struct Files {
 }
 
 impl Files {
-    pub fn open_name(&self, core: u16) -> Option<&str> {
+    pub(crate) fn open_name(&self, core: u16) -> Option<&str> {
         self.open.get(&core).map(String::as_str)
     }
 
@@ -89,7 +88,7 @@ impl Files {
     }
 
     /// Unsynced data may be partly or wholly lost, and unsynced renames undone.
-    pub fn cut_power(&mut self, rng: &mut Rng) {
+    pub(crate) fn cut_power(&mut self, rng: &mut Rng) {
         for Renamed { from, to, replaced } in
             std::mem::take(&mut self.unsynced_renames).into_iter().rev()
         {
@@ -112,7 +111,7 @@ impl Files {
     }
 
     /// Flips a random bit of a finished checkpoint, and returns the file's name.
-    pub fn rot(&mut self, rng: &mut Rng) -> Option<String> {
+    pub(crate) fn rot(&mut self, rng: &mut Rng) -> Option<String> {
         let names: Vec<String> =
             self.by_name.keys().filter(|name| name.ends_with(".ckpt")).cloned().collect();
         let name = names.get(rng.below(names.len().max(1) as u64) as usize)?.clone();
@@ -123,9 +122,11 @@ impl Files {
     }
 
     /// Flips a random set bit in a checkpoint's data blocks.
-    pub fn rot_blocks(&mut self, name: &str, rng: &mut Rng) {
+    #[cfg(test)]
+    pub(crate) fn rot_blocks(&mut self, name: &str, rng: &mut Rng) {
         let bytes = self.bytes_mut(name);
-        let blocks = PAGE_BYTES..bytes.len() - PAGE_BYTES;
+        let page = replication::checkpoint::file::PAGE_BYTES;
+        let blocks = page..bytes.len() - page;
         let set: Vec<usize> = blocks.filter(|at| bytes[*at] != 0).collect();
         let at = set[rng.below(set.len() as u64) as usize];
         let bits: Vec<u32> = (0..8).filter(|bit| bytes[at] >> bit & 1 == 1).collect();
@@ -155,12 +156,14 @@ impl Files {
     }
 
     /// The bytes of a file that is there.
-    pub fn bytes_mut(&mut self, name: &str) -> &mut Vec<u8> {
+    #[cfg(test)]
+    pub(crate) fn bytes_mut(&mut self, name: &str) -> &mut Vec<u8> {
         &mut self.by_name.get_mut(name).expect("it is listed").bytes
     }
 
     /// Copies a file of another directory over what is here.
-    pub fn copy_from(&mut self, other: &Files, name: &str) {
+    #[cfg(test)]
+    pub(crate) fn copy_from(&mut self, other: &Files, name: &str) {
         self.by_name.insert(name.into(), other.by_name[name].clone());
     }
 

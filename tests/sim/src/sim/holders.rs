@@ -6,23 +6,23 @@ use server_core::core::Core;
 use server_core::mesh::message::Message;
 
 #[derive(Default)]
-pub struct Holders {
+pub(super) struct Holders {
     /// By shard: its holders, less the one that it must have.
     surplus: Vec<i32>,
 }
 
 impl Holders {
     /// Counts a core's shards after its turn with 1, and uncounts them before its next with -1.
-    pub fn count_core(&mut self, core: &Core, sign: i32) {
+    pub(crate) fn count_core(&mut self, core: &Core, sign: i32) {
         self.add(core.see().held_shards(), sign);
         self.add(core.see().loaded_shards(), -sign);
     }
 
-    pub fn count_message(&mut self, message: &Message, sign: i32) {
+    pub(crate) fn count_message(&mut self, message: &Message, sign: i32) {
         self.add(message.shards(), sign);
     }
 
-    pub fn count_work(&mut self, work: &LargeWork, sign: i32) {
+    pub(crate) fn count_work(&mut self, work: &LargeWork, sign: i32) {
         let shards = match work {
             LargeWork::Command(it) => &it.shards,
             LargeWork::Entry(it) => &it.shards,
@@ -33,7 +33,7 @@ impl Holders {
         self.add(shards.held().map(|shard| shard.id()), sign);
     }
 
-    pub fn check(&self) {
+    pub(super) fn check(&self) {
         for (shard, surplus) in self.surplus.iter().enumerate() {
             assert!(*surplus >= 0, "shard {shard} has no holder");
             assert!(*surplus <= 0, "shard {shard} has too many holders");

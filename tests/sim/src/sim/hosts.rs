@@ -20,7 +20,7 @@ pub struct Hosts {
 
 impl Hosts {
     /// Those of a primary and of its standby.
-    pub fn for_two_regions() -> [Hosts; 2] {
+    pub(crate) fn for_two_regions() -> [Hosts; 2] {
         let first = Hosts::default();
         let (store, source) = (Arc::clone(&first.source), Arc::clone(&first.store));
         [first, Hosts { store, source, begins_as_standby: true, ..Hosts::default() }]
@@ -35,7 +35,7 @@ impl Hosts {
         self.names.lock().expect("no thread but this one").insert(name, address);
     }
 
-    pub fn look_up(&self, request: &LookUpOrder) -> LogDone {
+    pub(crate) fn look_up(&self, request: &LookUpOrder) -> LogDone {
         let hosts = self.names.lock().expect("no thread but this one");
         let found = request.names.iter().filter_map(|name| hosts.get(name).copied());
         let found =

@@ -28,7 +28,7 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    pub fn for_seed(seed: u64) -> Journal {
+    pub(crate) fn for_seed(seed: u64) -> Journal {
         if let Some(has_file) = Feature::Journal.selection() {
             return Journal::new(has_file, seed);
         }
@@ -38,18 +38,18 @@ impl Journal {
     }
 
     /// The device is slow at once, or else by the server's own measure.
-    pub fn new(has_file: bool, seed: u64) -> Journal {
+    pub(crate) fn new(has_file: bool, seed: u64) -> Journal {
         let slow_write_ns = [0, SLOW_WRITE_NS][Rng::new(seed).below(2) as usize];
         Journal { slow_write_ns: Some(slow_write_ns), lacks_file: !has_file, file: Arc::default() }
     }
 
     /// Such a node has no journal, and always asks for commit notices.
-    pub fn is_of_earlier_release(&self) -> bool {
+    pub(crate) fn is_of_earlier_release(&self) -> bool {
         self.slow_write_ns.is_none()
     }
 
     /// Creates an empty file for a start.
-    pub fn begin(&mut self, cores: usize) -> Option<Arc<Device>> {
+    pub(crate) fn begin(&mut self, cores: usize) -> Option<Arc<Device>> {
         let slow_write_ns = self.slow_write_ns?;
         let header = JournalHeader::new(1, 1, FILE_BYTES, 1);
         let mut file = header.encode();
@@ -59,12 +59,12 @@ impl Journal {
         Some(Arc::new(device.with_slow_write_ns(slow_write_ns)))
     }
 
-    pub fn piece_count(&self) -> usize {
+    pub(crate) fn piece_count(&self) -> usize {
         read_journal(&self.file).map_or(0, |contents| contents.pieces.len())
     }
 
     /// Copies the pieces into the logs, and removes the file.
-    pub fn replay(&mut self, logs: &mut [Segments]) {
+    pub(crate) fn replay(&mut self, logs: &mut [Segments]) {
         let file = std::mem::take(&mut self.file);
         let Some(contents) = read_journal(&file) else { return };
         assert!(!contents.is_damaged, "the journal lacks a write that had been acknowledged");

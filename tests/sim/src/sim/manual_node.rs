@@ -12,10 +12,10 @@ use super::disk::Disk;
 use super::node::{Effect, Node, QueuedInput};
 
 /// Enough turns for any activity to finish.
-pub const TURNS_MAX: usize = 20_000;
+pub(crate) const TURNS_MAX: usize = 20_000;
 
 /// A manually stepped node.
-pub struct ManualDriver {
+pub(crate) struct ManualDriver {
     pub node: Node,
     pub now_ns: u64,
     pub received: BTreeMap<u32, Vec<u8>>,
@@ -32,24 +32,24 @@ pub struct ManualDriver {
     pub closed: Vec<u32>,
 }
 
-pub fn client(number: u32) -> ConnId {
+pub(crate) fn client(number: u32) -> ConnId {
     ConnId { index: number, generation: 1 }
 }
 
 impl ManualDriver {
     /// Clients 0 to `clients` are on core 0.
-    pub fn start(config: Config, clients: u32) -> ManualDriver {
+    pub(crate) fn start(config: Config, clients: u32) -> ManualDriver {
         ManualDriver::start_from(config, Disk::default(), clients)
     }
 
-    pub fn start_from(config: Config, disk: Disk, clients: u32) -> ManualDriver {
+    pub(crate) fn start_from(config: Config, disk: Disk, clients: u32) -> ManualDriver {
         let mut driver = ManualDriver::begin(config, disk, clients);
         driver.settle();
         driver
     }
 
     /// Starts the node without running a turn.
-    pub fn begin(config: Config, disk: Disk, clients: u32) -> ManualDriver {
+    pub(crate) fn begin(config: Config, disk: Disk, clients: u32) -> ManualDriver {
         let node = Node::start(&config, disk, &mut Rng::new(5));
         let node = node.map_err(|refusal| refusal.message).expect("it starts");
         let (received, messages) = (BTreeMap::new(), BTreeMap::new());
@@ -76,12 +76,12 @@ impl ManualDriver {
         driver
     }
 
-    pub fn send(&mut self, number: u32, bytes: Vec<u8>) {
+    pub(crate) fn send(&mut self, number: u32, bytes: Vec<u8>) {
         self.node.add(0, QueuedInput::Received(client(number), bytes));
     }
 
     /// Runs one turn. Returns whether it did anything.
-    pub fn turn(&mut self, core: u16) -> bool {
+    pub(crate) fn turn(&mut self, core: u16) -> bool {
         self.now_ns += 10_000;
         let mut did_work = false;
         for effect in self.node.turn(core, self.now_ns) {
@@ -111,7 +111,7 @@ impl ManualDriver {
     }
 
     /// Runs a turn of each of two cores at the same time, so neither gets the other's messages.
-    pub fn overlap_turns(&mut self, first: u16, second: u16) {
+    pub(crate) fn overlap_turns(&mut self, first: u16, second: u16) {
         let seen_count = self.node.messages_for(second).len();
         self.turn(first);
         let unseen = self.node.messages_for(second).split_off(seen_count);
@@ -121,7 +121,7 @@ impl ManualDriver {
     }
 
     /// Runs until idle, completing disk operations at once.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         for _ in 0..TURNS_MAX {
             let mut did_work = !self.disk.is_empty();
             for (core, operation) in std::mem::take(&mut self.disk) {
@@ -138,7 +138,7 @@ impl ManualDriver {
     }
 
     /// A client reads all that was sent to it.
-    pub fn read(&mut self, number: u32) {
+    pub(crate) fn read(&mut self, number: u32) {
         let taken = self.sending.extract_if(.., |(conn, _)| conn.index == number);
         for (conn, bytes) in taken.collect::<Vec<_>>() {
             self.received.entry(number).or_default().extend_from_slice(&bytes);
@@ -147,12 +147,12 @@ impl ManualDriver {
     }
 
     /// Takes the text that a client has received.
-    pub fn text(&mut self, number: u32) -> String {
+    pub(crate) fn text(&mut self, number: u32) -> String {
         String::from_utf8(self.received.remove(&number).unwrap_or_default()).expect("text")
     }
 
     /// Takes and counts a client's replies. None may be an error.
-    pub fn replies(&mut self, number: u32) -> usize {
+    pub(crate) fn replies(&mut self, number: u32) -> usize {
         let bytes = self.received.remove(&number).unwrap_or_default();
         let (mut used, mut count) = (0, 0);
         while let Some((reply, len)) = parse(&bytes[used..]).expect("replies") {
@@ -165,7 +165,7 @@ impl ManualDriver {
     }
 }
 
-pub fn config(cores: usize) -> Config {
+pub(crate) fn config(cores: usize) -> Config {
     super::encryption::as_switched(Config {
         cores,
         shards: Some(cores),
@@ -176,7 +176,7 @@ pub fn config(cores: usize) -> Config {
 }
 
 /// A key in `shard` of two. With two cores, shard and core numbers match.
-pub fn key(shard: usize, tag: &str) -> String {
+pub(crate) fn key(shard: usize, tag: &str) -> String {
     let mut names = (0..).map(|number| format!("{tag}:{number}"));
     let is_in_shard = |name: &String| shard_of_slot(slot_of(name.as_bytes()), 2) == shard;
     names.find(is_in_shard).expect("every shard has keys")

@@ -29,17 +29,18 @@ mod holders;
 pub mod hosts;
 pub(crate) mod journal;
 pub mod node;
-pub mod object_store;
+pub(crate) mod object_store;
 pub mod outcome;
-pub mod own_keys;
+pub(crate) mod own_keys;
 pub mod planted;
-pub mod quiet;
+#[cfg(test)]
+pub(crate) mod quiet;
 pub mod recovery;
 pub mod scripts;
 pub(crate) mod shared_client;
 pub mod streams;
 pub mod tally;
-pub mod workload;
+pub(crate) mod workload;
 pub mod world;
 
 #[cfg(test)]

@@ -41,7 +41,8 @@ use super::encryption::Keys;
 use super::holders::Holders;
 use super::hosts::Hosts;
 #[doc(hidden)] // Version 0.1 defined these here.
-pub use super::recovery::{identity_of, recover_disk};
+pub use super::recovery::identity_of;
+pub(crate) use super::recovery::recover_disk;
 use crate::features::Feature;
 
 pub const IDENTITY: LogIdentity = LogIdentity { cluster: 0x51, node: 1, core: 0 };
@@ -120,11 +121,11 @@ impl Host for SimHost {
     }
 }
 
-pub const ECONNREFUSED: i32 = 111;
+pub(crate) const ECONNREFUSED: i32 = 111;
 const EPIPE: i32 = 32;
 
 /// The wall clock at the start of time.
-pub const EPOCH_MS: i64 = 1_700_000_000_000;
+pub(crate) const EPOCH_MS: i64 = 1_700_000_000_000;
 
 /// An input queued for a core's next turn.
 pub enum QueuedInput {
@@ -359,7 +360,7 @@ impl Node {
     }
 
     /// Whether every core has stopped gracefully.
-    pub fn has_stopped(&self) -> bool {
+    pub(crate) fn has_stopped(&self) -> bool {
         self.cores.iter().all(|sim_core| sim_core.stopped)
     }
 
@@ -382,7 +383,7 @@ impl Node {
     }
 
     /// Ends a disk operation of a core with an error.
-    pub fn fail_disk(&mut self, core: u16, operation: u64, errno: i32, rng: &mut Rng) {
+    pub(crate) fn fail_disk(&mut self, core: u16, operation: u64, errno: i32, rng: &mut Rng) {
         let ended = self.disk.fail(core, operation, rng);
         let done = to_completion(&mut self.disk, &self.hosts, ended, Err(OsError(errno)));
         self.add(core, QueuedInput::Log(done));

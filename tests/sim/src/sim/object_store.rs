@@ -37,11 +37,11 @@ struct Faults {
 }
 
 impl FaultyStore {
-    pub fn begin_faults(&self, seed: u64) {
+    pub(crate) fn begin_faults(&self, seed: u64) {
         *self.faults() = Some(Faults { rng: Rng::new(!seed), refusals_left: 0, late_write: None });
     }
 
-    pub fn end_faults(&self) {
+    pub(crate) fn end_faults(&self) {
         *self.faults() = None;
     }
 

@@ -10,7 +10,7 @@ use super::workload::OWN_KEYS;
 /// The values of a client's keys; only one shard's keys count.
 type State = [Option<u64>; OWN_KEYS as usize];
 
-pub struct OwnKeys {
+pub(crate) struct OwnKeys {
     shards: usize,
     /// By client and shard: the states that are possible. One, or more after a crash.
     possible: BTreeMap<(usize, usize), BTreeSet<State>>,
@@ -23,7 +23,7 @@ impl Default for OwnKeys {
 }
 
 impl OwnKeys {
-    pub fn of_shards(shards: usize) -> OwnKeys {
+    pub(crate) fn of_shards(shards: usize) -> OwnKeys {
         OwnKeys { shards, possible: BTreeMap::new() }
     }
 
@@ -37,14 +37,19 @@ impl OwnKeys {
     }
 
     /// A write was acknowledged.
-    pub fn set(&mut self, client: usize, key: u64, value: u64) {
+    pub(crate) fn set(&mut self, client: usize, key: u64, value: u64) {
         let shard = self.shard_of(client, key);
         let states = self.states(client, shard);
         *states = with_write(states, key, value);
     }
 
     /// Checks that a value read is possible, and discards the states that contradict it.
-    pub fn read(&mut self, client: usize, key: u64, value: Option<u64>) -> Result<(), String> {
+    pub(crate) fn read(
+        &mut self,
+        client: usize,
+        key: u64,
+        value: Option<u64>,
+    ) -> Result<(), String> {
         let shard = self.shard_of(client, key);
         let states = self.states(client, shard);
         let before = states.clone();
@@ -57,7 +62,7 @@ impl OwnKeys {
 
     /// A crash lost the replies to these writes, sent in this order. `may_refuse`: any of them may
     /// have been refused.
-    pub fn lose(&mut self, client: usize, writes: &[(u64, u64)], may_refuse: bool) {
+    pub(crate) fn lose(&mut self, client: usize, writes: &[(u64, u64)], may_refuse: bool) {
         for shard in 0..self.shards {
             let is_in_shard = |(key, _): &&(u64, u64)| self.shard_of(client, *key) == shard;
             let writes: Vec<(u64, u64)> = writes.iter().filter(is_in_shard).copied().collect();

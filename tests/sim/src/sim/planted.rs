@@ -66,14 +66,14 @@ planted! {
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.
-pub fn plan_to_find(seed: u64) -> Plan {
+pub(crate) fn plan_to_find(seed: u64) -> Plan {
     let base = Plan { seed, clients: 6, operations: 300, crashes: 3, ..Plan::default() };
     let long = Plan { operations: 1_500, crashes: 1, ..base };
     if seed.is_multiple_of(4) { long } else { base }
 }
 
 /// Whether a seed finds a fault.
-pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
+pub(crate) fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     // Only these seeds have long entries.
     if fault == Fault::LongEntryDurableEarly && seed % 11 != 5 {
         return None;

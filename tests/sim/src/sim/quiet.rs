@@ -17,7 +17,7 @@ const EVENTS_MAX: usize = 100_000;
 
 const CLIENT: ConnId = ConnId { index: 0, generation: 1 };
 
-pub struct InstantNode {
+pub(crate) struct InstantNode {
     node: Node,
     now_ns: u64,
     received: Vec<u8>,
@@ -29,7 +29,7 @@ pub struct InstantNode {
 
 impl InstantNode {
     /// A start; the client is on core 0.
-    pub fn start(config: &Config, disk: Disk) -> Result<InstantNode, String> {
+    pub(crate) fn start(config: &Config, disk: Disk) -> Result<InstantNode, String> {
         let node =
             Node::start(config, disk, &mut Rng::new(7)).map_err(|refusal| refusal.message)?;
         let cores = node.cores();
@@ -42,7 +42,7 @@ impl InstantNode {
     }
 
     /// Pipelines commands of space-separated words, and returns all replies.
-    pub fn run(&mut self, commands: &[&str]) -> Result<Vec<Reply>, String> {
+    pub(crate) fn run(&mut self, commands: &[&str]) -> Result<Vec<Reply>, String> {
         let encode_line = |command: &&str| encode(&command.split(' ').collect::<Vec<_>>());
         let bytes = commands.iter().flat_map(encode_line).collect();
         self.node.add(0, QueuedInput::Received(CLIENT, bytes));
@@ -58,22 +58,22 @@ impl InstantNode {
     }
 
     /// Runs until nothing is in flight.
-    pub fn settle(&mut self) -> Result<(), String> {
+    pub(crate) fn settle(&mut self) -> Result<(), String> {
         self.run_until(|instance| instance.due.is_empty())
     }
 
-    pub fn disk(&self) -> &Disk {
+    pub(crate) fn disk(&self) -> &Disk {
         &self.node.disk
     }
 
     /// The process is killed.
-    pub fn kill(mut self) -> Result<Disk, String> {
+    pub(crate) fn kill(mut self) -> Result<Disk, String> {
         self.settle()?;
         Ok(self.node.disk)
     }
 
     /// An orderly stop.
-    pub fn stop(mut self) -> Result<Disk, String> {
+    pub(crate) fn stop(mut self) -> Result<Disk, String> {
         for core in 0..self.node.cores() {
             self.node.add(core, QueuedInput::Shutdown);
             self.due.push_back(core);

@@ -61,7 +61,7 @@ pub fn identity_of(config: &Config) -> Identity {
 }
 
 /// Recovers from the disk and cleans it up, as server startup does.
-pub fn recover_disk(
+pub(crate) fn recover_disk(
     config: &Config,
     disk: &mut Disk,
     hasher: Hasher64,
@@ -69,7 +69,7 @@ pub fn recover_disk(
     recover_disk_of(config, &identity_of(config), disk, hasher)
 }
 
-pub fn recover_disk_of(
+pub(crate) fn recover_disk_of(
     config: &Config,
     identity: &Identity,
     disk: &mut Disk,
@@ -173,7 +173,7 @@ fn load_checkpoints(
 }
 
 /// Rebuilds a shard from a running node's disk, as the server does.
-pub fn rebuild(disk: &mut Disk, request: &RebuildOrder) -> Result<Rebuilt, String> {
+pub(crate) fn rebuild(disk: &mut Disk, request: &RebuildOrder) -> Result<Rebuilt, String> {
     let names = disk.files.list();
     let mut parent_logs = read_parent_logs(disk, &request.identity, true)?;
     let loaded = load_or_inherit(request, &disk.files, &names, |plan, parent| {

@@ -17,7 +17,7 @@ const MGET: &str = "local all = {} for i = 2, #ARGV do all[i - 1] = redis.call('
 const MSET: &str = "local ok for i = 2, #ARGV, 2 do ok = redis.call('SET', ARGV[i], ARGV[i + 1]) SPIN end return ok";
 
 /// The same commands, some of them as scripts. One seed in four has scripts.
-pub fn with_scripts(seed: u64, rng: &mut Rng, bytes: Vec<u8>) -> Vec<u8> {
+pub(crate) fn with_scripts(seed: u64, rng: &mut Rng, bytes: Vec<u8>) -> Vec<u8> {
     if seed % 4 != 1 {
         return bytes;
     }

@@ -124,7 +124,7 @@ struct KeySet {
 
 impl SharedClient {
     /// The clients of a run. With `has_one_slot`, all keys of a client share a hash tag.
-    pub fn all(seed: u64, pause_ns_max: u64, has_one_slot: bool) -> Vec<SharedClient> {
+    pub(crate) fn all(seed: u64, pause_ns_max: u64, has_one_slot: bool) -> Vec<SharedClient> {
         let client = |(in_flight_max, number): (usize, u64)| {
             let mut rng = Rng::new(seed ^ 0x5AA2_ED00 ^ number << 48);
             let name = format!("shared{number}:{}", rng.below(1 << 30));
@@ -150,38 +150,38 @@ impl SharedClient {
     }
 
     /// Ends the pause between two bursts.
-    pub fn end_pause(&mut self) {
+    pub(crate) fn end_pause(&mut self) {
         self.due_ns = 0;
     }
 
     /// Makes the client read all keys that it has ever used.
-    pub fn begin_audit(&mut self) {
+    pub(crate) fn begin_audit(&mut self) {
         self.unaudited = (0..self.key_sets.len()).collect();
         self.is_auditing = true;
         self.end_pause();
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
 
-    pub fn is_audited(&self) -> bool {
+    pub(crate) fn is_audited(&self) -> bool {
         self.is_idle() && self.unaudited.is_empty()
     }
 
     /// Whether a follower could not repeat all requests in flight after a failover.
-    pub fn may_be_writing(&self) -> bool {
+    pub(crate) fn may_be_writing(&self) -> bool {
         self.in_flight.iter().any(|it| !it.form.starts_with("GET") && !it.form.starts_with("MGET"))
     }
 
     /// `is_busy`: the other clients are still at work.
-    pub fn wants_step(&self, now_ns: u64, is_busy: bool) -> bool {
+    pub(crate) fn wants_step(&self, now_ns: u64, is_busy: bool) -> bool {
         let has_work = is_busy || self.is_auditing && !self.unaudited.is_empty();
         has_work && self.due_ns <= now_ns && self.in_flight.len() < self.in_flight_max
     }
 
     /// Returns the bytes of the next request, and the time of the one after it.
-    pub fn step(&mut self, connection: u64, conditions: Conditions) -> (Vec<u8>, u64) {
+    pub(crate) fn step(&mut self, connection: u64, conditions: Conditions) -> (Vec<u8>, u64) {
         let (rng, current) = (&mut self.rng, self.key_sets.len() - 1);
         self.key_sets[current].connection = connection;
         self.is_auditing &= !self.unaudited.is_empty();
@@ -220,7 +220,11 @@ impl SharedClient {
 
     /// Checks replies. The caller confirms the cause of each refusal, and must disconnect the
     /// client after [`IN_DOUBT`].
-    pub fn on_bytes(&mut self, bytes: &[u8], now: Conditions) -> Result<Vec<Refusal>, String> {
+    pub(crate) fn on_bytes(
+        &mut self,
+        bytes: &[u8],
+        now: Conditions,
+    ) -> Result<Vec<Refusal>, String> {
         self.received.extend_from_slice(bytes);
         let mut refusals = Vec::new();
         while let Some((reply, len)) = parse(&self.received)? {
@@ -249,7 +253,7 @@ impl SharedClient {
         Ok(refusals)
     }
 
-    pub fn on_disconnect(&mut self) {
+    pub(crate) fn on_disconnect(&mut self) {
         self.received.clear();
         let current = self.key_sets.len() - 1;
         let key_set = &mut self.key_sets[current];
@@ -265,7 +269,7 @@ impl SharedClient {
     }
 
     /// Runs at the end, when it is known to which connections a node has sent a refusal.
-    pub fn check_prefixes(&self, was_refused: impl Fn(u64) -> bool) -> Result<(), String> {
+    pub(crate) fn check_prefixes(&self, was_refused: impl Fn(u64) -> bool) -> Result<(), String> {
         let mut key_sets = self.key_sets.iter().filter(|it| !was_refused(it.connection));
         let gap = key_sets.find_map(|it| it.gap.as_ref());
         gap.map_or(Ok(()), |gap| Err(format!("{}: {gap}", self.name)))

@@ -114,13 +114,13 @@ pub struct Streams {
 }
 
 impl Streams {
-    pub fn on_asked(&mut self, operation: StreamOperation) {
+    pub(crate) fn on_asked(&mut self, operation: StreamOperation) {
         if let Acknowledge { stream, seq } = operation {
             self.entry(stream, seq).may_be_acknowledged = true;
         }
     }
 
-    pub fn on_done(
+    pub(crate) fn on_done(
         &mut self,
         operation: StreamOperation,
         reply: &Reply,

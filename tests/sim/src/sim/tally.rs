@@ -7,7 +7,7 @@ use super::client::Reply;
 
 const WRITES: usize = 9;
 const READS: usize = 7;
-pub const REPLY_COUNT: usize = WRITES + READS + 2;
+pub(crate) const REPLY_COUNT: usize = WRITES + READS + 2;
 
 /// The commands of one step. `value` is new.
 pub fn commands(value: u64) -> [String; REPLY_COUNT] {

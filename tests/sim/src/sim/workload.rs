@@ -5,14 +5,14 @@ use engine::rng::Rng;
 
 use super::streams::StreamOperation;
 
-pub const COUNTERS: u64 = 3;
-pub const OWN_KEYS: u64 = 3;
-pub const ACCOUNTS: u64 = 5;
-pub const QUEUES: u64 = 3;
-pub const RINGS: u64 = 3;
+pub(crate) const COUNTERS: u64 = 3;
+pub(crate) const OWN_KEYS: u64 = 3;
+pub(crate) const ACCOUNTS: u64 = 5;
+pub(crate) const QUEUES: u64 = 3;
+pub(crate) const RINGS: u64 = 3;
 
 /// How long an expiring key lives.
-pub const LIFE_MS: u64 = 20;
+pub(crate) const LIFE_MS: u64 = 20;
 
 /// One operation of one client. Values are never used twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -165,7 +165,7 @@ impl Operation {
         matches!(self, Operation::Pop { .. } | Operation::Stream(Consume { .. } | Follow { .. }))
     }
 
-    pub fn pauses(&self) -> bool {
+    pub(crate) fn pauses(&self) -> bool {
         matches!(self, Operation::Noise(command) if command.starts_with("CLIENT PAUSE"))
     }
 

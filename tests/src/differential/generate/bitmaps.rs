@@ -2,7 +2,7 @@
 
 use super::Family;
 
-pub static FAMILY: Family = Family {
+pub(crate) static FAMILY: Family = Family {
     name: "bitmaps",
     letter: 'b',
     templates: &[
@@ -25,7 +25,7 @@ pub static FAMILY: Family = Family {
     ],
 };
 
-pub static NEWER: Family = Family {
+pub(crate) static NEWER: Family = Family {
     name: "bitmaps-8.2",
     letter: 'b',
     templates: &[

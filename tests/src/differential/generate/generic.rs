@@ -2,7 +2,7 @@
 
 use super::Family;
 
-pub static FAMILY: Family = Family {
+pub(crate) static FAMILY: Family = Family {
     name: "generic",
     letter: '*',
     templates: &[

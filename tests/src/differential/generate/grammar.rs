@@ -23,7 +23,7 @@ enum Part<'a> {
 }
 
 /// A command from a template; `letter` names the keys of its family.
-pub fn expand(template: &str, letter: char, random: &mut Random) -> Words {
+pub(crate) fn expand(template: &str, letter: char, random: &mut Random) -> Words {
     let mut tokens = template.split_whitespace();
     let parts = parse(&mut tokens, "").remove(0);
     let mut out = Words::new();
@@ -106,7 +106,7 @@ fn with_random_case(word: &str, random: &mut Random) -> Vec<u8> {
 }
 
 /// Occasionally makes a command invalid: drops, adds, repeats or replaces a word.
-pub fn spoil(args: &mut Words, random: &mut Random) {
+pub(crate) fn spoil(args: &mut Words, random: &mut Random) {
     // Keep numbers that control a wait, a reply's or value's size, or a TTL in milliseconds, and
     // those that Redis versions parse differently.
     let name = name(args);

@@ -3,7 +3,7 @@
 
 use super::Family;
 
-pub static FAMILY: Family = Family {
+pub(crate) static FAMILY: Family = Family {
     name: "hash-expiry",
     letter: 'h',
     templates: &[

@@ -9,7 +9,7 @@
 mod bitmaps;
 mod generic;
 mod geo;
-pub mod grammar;
+pub(crate) mod grammar;
 mod hash_expiry;
 mod hashes;
 mod hyperloglogs;
@@ -102,7 +102,7 @@ pub fn seed_steps(seed: u64, count: usize, only: &[String]) -> Vec<Step> {
 }
 
 /// One command of a family, with its prerequisites.
-pub fn family_step(random: &mut Random, family: &Family) -> Step {
+pub(crate) fn family_step(random: &mut Random, family: &Family) -> Step {
     let template = *random.weighted(family.templates);
     let mut args = grammar::expand(template, family.letter, random);
     grammar::spoil(&mut args, random);

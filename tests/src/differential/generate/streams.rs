@@ -3,7 +3,7 @@
 use super::Family;
 use crate::differential::random::Random;
 
-pub static FAMILY: Family = Family {
+pub(crate) static FAMILY: Family = Family {
     name: "streams",
     letter: 'x',
     templates: &[
@@ -54,7 +54,7 @@ pub static FAMILY: Family = Family {
 };
 
 /// Newer commands, and replies that have changed since Redis 7.0.
-pub static NEWER: Family = Family {
+pub(crate) static NEWER: Family = Family {
     name: "streams-8.2",
     letter: 'x',
     templates: &[
@@ -76,7 +76,7 @@ pub static NEWER: Family = Family {
 };
 
 /// XCFGSET has keys of its own, because it adds fields to XINFO.
-pub static IDEMPOTENT: Family = Family {
+pub(crate) static IDEMPOTENT: Family = Family {
     name: "streams-8.6",
     letter: 'x',
     templates: &[
@@ -89,7 +89,7 @@ pub static IDEMPOTENT: Family = Family {
 };
 
 /// The replies of CLAIM hold idle times, so here it finds nothing idle enough.
-pub static RELEASED: Family = Family {
+pub(crate) static RELEASED: Family = Family {
     name: "streams-8.8",
     letter: 'x',
     templates: &[
@@ -105,7 +105,7 @@ pub static RELEASED: Family = Family {
 };
 
 /// A value of one of the kinds that only streams have.
-pub fn value(kind: &str, random: &mut Random) -> Option<Vec<u8>> {
+pub(super) fn value(kind: &str, random: &mut Random) -> Option<Vec<u8>> {
     const ODD_IDS: &[&str] = &[
         "",
         "0",

@@ -2,7 +2,7 @@
 
 use super::Family;
 
-pub static FAMILY: Family = Family {
+pub(crate) static FAMILY: Family = Family {
     name: "strings",
     letter: 's',
     templates: &[
@@ -42,7 +42,7 @@ pub static FAMILY: Family = Family {
 };
 
 /// The digest is that of `2`.
-pub static COMPARE: Family = Family {
+pub(crate) static COMPARE: Family = Family {
     name: "compare",
     letter: 's',
     templates: &[
@@ -68,7 +68,7 @@ pub static COMPARE: Family = Family {
 };
 
 /// Only Valkey has it.
-pub static DELIFEQ: Family = Family {
+pub(crate) static DELIFEQ: Family = Family {
     name: "delifeq",
     letter: 's',
     templates: &[(1, "set <key> ( 1 | 2 | <value> )"), (1, "delifeq <key> ( 1 | 2 | <value> )")],

@@ -6,7 +6,7 @@ use crate::differential::random::Random;
 use crate::differential::step::{Kind, Step, Words, name};
 use crate::words;
 
-pub fn step(random: &mut Random, family: &Family, families: &[&Family]) -> Step {
+pub(super) fn step(random: &mut Random, family: &Family, families: &[&Family]) -> Step {
     let mut commands = Vec::new();
     if random.percent(50) {
         let mut watch = words!["WATCH"];

@@ -5,7 +5,7 @@ use crate::differential::random::Random;
 use crate::differential::step::Words;
 
 /// Pushes a value of a kind; a few kinds are several words.
-pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
+pub(super) fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
     let word = match kind {
         "key" => key(letter, random),
         "keys" => return push_keys(letter, random, out),
@@ -106,7 +106,7 @@ fn usual_or_edge(random: &mut Random, usual: &[&str], edges: &[&str]) -> Vec<u8>
 }
 
 /// A key, usually from the family's own pool.
-pub fn key(letter: char, random: &mut Random) -> Vec<u8> {
+pub(super) fn key(letter: char, random: &mut Random) -> Vec<u8> {
     if letter == '*' || random.percent(7) {
         return any_key(random);
     }
@@ -145,7 +145,7 @@ fn push_keys(letter: char, random: &mut Random, out: &mut Words) {
     (0..count).for_each(|_| out.push(key(letter, random)));
 }
 
-pub fn value(random: &mut Random) -> Vec<u8> {
+pub(super) fn value(random: &mut Random) -> Vec<u8> {
     match random.below(20) {
         0..=5 => integer(random),
         6..=7 => float(random),
@@ -164,7 +164,7 @@ fn filled(len: usize, random: &mut Random) -> Vec<u8> {
     (0..len).map(|at| b'a' + (first + (at % period) as u8) % 26).collect()
 }
 
-pub fn member(random: &mut Random) -> Vec<u8> {
+pub(super) fn member(random: &mut Random) -> Vec<u8> {
     match random.below(20) {
         0..=6 => vec![b'a' + random.below(8) as u8],
         7..=12 => random.between(-3, 30).to_string().into_bytes(),
@@ -177,7 +177,7 @@ pub fn member(random: &mut Random) -> Vec<u8> {
 }
 
 /// Edge cases.
-pub fn edge(random: &mut Random) -> Vec<u8> {
+pub(crate) fn edge(random: &mut Random) -> Vec<u8> {
     const EDGES: &[&[u8]] = &[
         b"",
         b" ",

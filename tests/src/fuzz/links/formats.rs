@@ -21,7 +21,7 @@ use crate::fuzz::memory::within;
 /// A roster has at most 255 nodes.
 const DECODED_BYTES_MAX: usize = 64 << 10;
 
-pub fn case(random: &mut Random) {
+pub(super) fn case(random: &mut Random) {
     hello_case(random);
     handshake_case(random);
     join_case(random);
@@ -29,7 +29,7 @@ pub fn case(random: &mut Random) {
     frames_case(random);
 }
 
-pub fn roster(random: &mut Random) -> Roster {
+pub(crate) fn roster(random: &mut Random) -> Roster {
     let mut roster = Roster { version: Version(1 + random.below(5) as u16), ..Roster::default() };
     for _ in 0..=random.below(5) {
         let node = roster.add(address(random), DirectoryId(bytes(random)));
@@ -41,7 +41,7 @@ pub fn roster(random: &mut Random) -> Roster {
     roster
 }
 
-pub fn question(random: &mut Random) -> JoinRequest {
+pub(super) fn question(random: &mut Random) -> JoinRequest {
     let (cluster, directory) = ([0; 16], DirectoryId(bytes(random)));
     let (address, applied) = (address(random), Versions::OWN);
     JoinRequest {
@@ -56,7 +56,7 @@ pub fn question(random: &mut Random) -> JoinRequest {
 }
 
 /// Recomputes the checksum that follows these bytes.
-pub fn mend_checksum(bytes: &mut [u8], checked: Range<usize>) {
+pub(crate) fn mend_checksum(bytes: &mut [u8], checked: Range<usize>) {
     let checksum = crc32c::crc32c(&bytes[checked.clone()]).to_le_bytes();
     bytes[checked.end..][..4].copy_from_slice(&checksum);
 }

@@ -29,7 +29,7 @@ const BYSTANDER: NodeId = NodeId(0x5eed_1234_5678_9abc);
 /// `protobuf` reserves up to ten million bytes for a field before it finds it truncated.
 const RESERVED_BYTES_MAX: usize = 10_000_000;
 
-pub fn case(random: &mut Random) {
+pub(super) fn case(random: &mut Random) {
     static RECORDED: LazyLock<(Vec<Vec<u8>>, Vec<Entry>)> = LazyLock::new(record);
     let (message, mut group) = (random.pick(&RECORDED.0), group(BYSTANDER, [BYSTANDER]));
     let (corrupt, term) = (damaged(message, random), group.term());

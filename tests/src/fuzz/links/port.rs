@@ -36,7 +36,7 @@ const CONN: ConnId = ConnId { index: 0, generation: 1 };
 /// Includes log and checkpoint buffers.
 const TURNS_BYTES_MAX: usize = 16 << 20;
 
-pub fn case(random: &mut Random) {
+pub(super) fn case(random: &mut Random) {
     let mut port = Port::open(random);
     match random.below(3) {
         0 => unauthenticated_case(&mut port, random),

@@ -7,7 +7,7 @@ use super::disk::Disk;
 use super::history::History;
 
 /// Applies one corruption. Returns whether the last write and its segment are intact.
-pub fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
+pub(super) fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
     let numbers: Vec<u64> = disk.segments.keys().copied().collect();
     if numbers.is_empty() {
         return true;

@@ -9,24 +9,24 @@ use replication::release::resolve::Content;
 
 use super::history::{Entries, Entry};
 
-pub const IDENTITY: LogIdentity =
+pub(crate) const IDENTITY: LogIdentity =
     LogIdentity { cluster: 0x5eed << 96 | 0xc0ffee, node: 1, core: 0 };
 
 #[derive(Clone, Default)]
-pub struct Disk {
+pub(super) struct Disk {
     pub segments: BTreeMap<u64, Vec<u8>>,
     read_bytes: u64,
     largest_read: usize,
 }
 
 impl Disk {
-    pub fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.segments.values().map(|bytes| bytes.len() as u64).sum()
     }
 
     /// Recovery reads the log and past its end: each byte a few times at most, one window at a
     /// time.
-    pub fn check_reads(&self) {
+    pub(crate) fn check_reads(&self) {
         let (read, disk_bytes) = (self.read_bytes, self.bytes());
         assert!(read <= 6 * disk_bytes + (8 << 20), "{read} bytes read of {disk_bytes}");
         assert!(self.largest_read <= READ_BYTES + RECORD_BYTES_MAX + BLOCK_BYTES);
@@ -52,7 +52,7 @@ impl SegmentSource for Disk {
 }
 
 /// Recovers a log's entries and its append position.
-pub fn recover_all(disk: &mut Disk) -> Result<(Entries, Tail), RecoveryError> {
+pub(crate) fn recover_all(disk: &mut Disk) -> Result<(Entries, Tail), RecoveryError> {
     disk.read_bytes = 0;
     disk.largest_read = 0;
     let mut entries = Entries::new();

@@ -11,13 +11,13 @@ use replication::log::{BlockBuffer, LogOperation, LogWriter, Tail};
 use super::disk::{Disk, IDENTITY, recover_all};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(super) struct Entry {
     pub shard: u16,
     pub index: u64,
     pub payload: Vec<u8>,
 }
 
-pub type Entries = Vec<Entry>;
+pub(super) type Entries = Vec<Entry>;
 
 const SHARDS: u64 = 3;
 
@@ -37,7 +37,7 @@ struct Timeline {
     marked_durable: usize,
 }
 
-pub struct History {
+pub(super) struct History {
     pub disk: Disk,
     timelines: Vec<Timeline>,
     /// The files after each earlier run.
@@ -58,7 +58,7 @@ struct Running {
 }
 
 impl History {
-    pub fn new() -> History {
+    pub(super) fn new() -> History {
         History {
             disk: Disk::default(),
             timelines: Vec::new(),
@@ -69,30 +69,30 @@ impl History {
     }
 
     /// All entries that the last run recovered or appended, in order.
-    pub fn written(&self) -> &Entries {
+    pub(super) fn written(&self) -> &Entries {
         &self.last().entries
     }
 
     /// How many of them were acknowledged.
-    pub fn certain(&self) -> usize {
+    pub(super) fn certain(&self) -> usize {
         self.last().acknowledged
     }
 
     /// Entries that survive any corruption that spares the last write, unless recovery fails.
-    pub fn witnessed(&self) -> usize {
+    pub(crate) fn witnessed(&self) -> usize {
         self.last().marked_durable
     }
 
-    pub fn timelines(&self) -> impl Iterator<Item = &Entries> {
+    pub(crate) fn timelines(&self) -> impl Iterator<Item = &Entries> {
         self.timelines.iter().map(|timeline| &timeline.entries)
     }
 
-    pub fn last_write(&self) -> (u64, std::ops::Range<usize>) {
+    pub(crate) fn last_write(&self) -> (u64, std::ops::Range<usize>) {
         self.last_write.clone()
     }
 
     /// The files after a random earlier run.
-    pub fn earlier(&self, rng: &mut Rng) -> Option<&Disk> {
+    pub(super) fn earlier(&self, rng: &mut Rng) -> Option<&Disk> {
         self.earlier_disks.get(rng.below(self.earlier_disks.len().max(1) as u64) as usize)
     }
 
@@ -101,7 +101,7 @@ impl History {
     }
 
     /// Recovers the log and appends for some turns.
-    pub fn run(&mut self, rng: &mut Rng) {
+    pub(super) fn run(&mut self, rng: &mut Rng) {
         self.earlier_disks.push(self.disk.clone());
         let found = recover_all(&mut self.disk);
         let (entries, tail) = found.expect("checked after the crash");
@@ -154,7 +154,7 @@ impl History {
     }
 
     /// Ends the run with a clean shutdown or a power failure.
-    pub fn end(&mut self, rng: &mut Rng) {
+    pub(super) fn end(&mut self, rng: &mut Rng) {
         if rng.below(4) == 0 {
             self.seal(rng);
         }
@@ -332,7 +332,7 @@ fn forged(rng: &mut Rng, len: usize, appended: Lsn) -> Vec<u8> {
 }
 
 /// Appends after a recovery. Returns the next recovery's actual and expected entries.
-pub fn go_on(rng: &mut Rng, disk: Disk, found: &Entries, tail: Tail) -> (Entries, Entries) {
+pub(super) fn go_on(rng: &mut Rng, disk: Disk, found: &Entries, tail: Tail) -> (Entries, Entries) {
     let mut history = History {
         disk,
         timelines: vec![Timeline { entries: found.clone(), acknowledged: 0, marked_durable: 0 }],

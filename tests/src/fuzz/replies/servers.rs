@@ -22,7 +22,7 @@ const INFO: &str = "quoring_version:1.0.0 uptime_in_seconds:90061 cores:2 durabi
     quoring_peer0:node=2,link=up,behind=3,catch_up=log quoring_cluster_version:5 \
     quoring_applied_versions:1-5";
 
-pub fn case(random: &mut Random) {
+pub(super) fn case(random: &mut Random) {
     migrate_case(random);
     value_case(random);
     status_case(random);

@@ -36,7 +36,7 @@ const ISSUER: &str = "https://idp.example";
 const DISCOVERY: &str =
     r#"{"issuer":"https://idp.example","jwks_uri":"https://[::1]:8443/keys?v=1","scopes":[]}"#;
 
-pub fn case(random: &mut Random) {
+pub(super) fn case(random: &mut Random) {
     let names = vec!["a&b".to_owned(), "é".to_owned()];
     check(LISTING, Ok((names, Some("1/x=".into()))), random, |reply| {
         page(reply).filter(|_| reply.status == 200).ok_or_else(|| refusal(reply))

@@ -14,7 +14,7 @@ use super::wire::Wire;
 use super::{SERVICE_MAX, Shared};
 
 /// Reads everything once more, and checks that all nodes agree.
-pub fn check(nodes: &Nodes, shared: &Shared, transfers: &[Transfer], rng: &mut Rng) {
+pub(super) fn check(nodes: &Nodes, shared: &Shared, transfers: &[Transfer], rng: &mut Rng) {
     check_transfers(nodes, transfers);
     for epoch in 0..=shared.epoch() {
         for operation in Operation::audit() {

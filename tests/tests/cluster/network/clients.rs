@@ -13,7 +13,7 @@ use super::wire::Wire;
 use super::{NODES, PATIENCE_MS_MAX, Shared};
 
 /// Runs a client until the test ends, switching nodes when one stops answering.
-pub fn serve_client(shared: &Shared, seed: u64) {
+pub(super) fn serve_client(shared: &Shared, seed: u64) {
     let mut rng = Rng::new(seed);
     let mut node = 0;
     while !shared.stop.load(Ordering::Relaxed) {
@@ -58,7 +58,7 @@ fn talk(shared: &Shared, rng: &mut Rng, address: SocketAddr) -> Option<usize> {
 }
 
 /// One operation; `None` if there was no answer, otherwise the node that the client was sent to.
-pub fn ask(
+pub(super) fn ask(
     shared: &Shared,
     rng: &mut Rng,
     wire: &mut Wire,
@@ -89,7 +89,7 @@ pub fn ask(
 }
 
 /// Maps the operation to this epoch's keys.
-pub fn in_epoch(operation: Operation, epoch: u64) -> Operation {
+pub(super) fn in_epoch(operation: Operation, epoch: u64) -> Operation {
     let at = |key: u64| key + 10 * epoch;
     match operation {
         Operation::Set { key, value } => Operation::Set { key: at(key), value },

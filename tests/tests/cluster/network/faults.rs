@@ -9,7 +9,7 @@ use super::nodes::Nodes;
 use super::{NODES, Shared};
 
 /// Injects a temporary network, node or disk fault.
-pub fn disturb(nodes: &mut Nodes, shared: &Shared, rng: &mut Rng) -> &'static str {
+pub(super) fn disturb(nodes: &mut Nodes, shared: &Shared, rng: &mut Rng) -> &'static str {
     let any = rng.below(NODES as u64) as usize;
     let leader = nodes.leader().unwrap_or(any);
     let place = if rng.below(3) == 0 { any } else { leader };

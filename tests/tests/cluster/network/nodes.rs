@@ -14,7 +14,7 @@ use super::{NODES, SERVICE_MAX, Shared};
 const DISK_MEBIBYTES: u64 = 192;
 
 /// All nodes; a killed one is absent until it restarts.
-pub struct Nodes {
+pub(super) struct Nodes {
     cores: usize,
     pub servers: [Option<Server>; NODES],
     pub folders: Vec<PathBuf>,
@@ -24,7 +24,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    pub fn start(cores: usize) -> Nodes {
+    pub(super) fn start(cores: usize) -> Nodes {
         let network = Network::build(NODES).unwrap();
         let root = tempfile::tempdir().unwrap();
         let folders: Vec<PathBuf> =
@@ -43,7 +43,7 @@ impl Nodes {
         nodes
     }
 
-    pub fn start_node(&mut self, place: usize) {
+    pub(super) fn start_node(&mut self, place: usize) {
         self.start_by(place, Server::start_by);
     }
 
@@ -66,13 +66,13 @@ impl Nodes {
     }
 
     /// Publishes the addresses of running nodes to the clients.
-    pub fn publish(&self, shared: &Shared) {
+    pub(super) fn publish(&self, shared: &Shared) {
         let addresses = self.servers.each_ref().map(|s| s.as_ref().map(Server::address));
         *shared.addresses.lock().unwrap() = addresses;
     }
 
     /// The leader, according to the nodes.
-    pub fn leader(&self) -> Option<usize> {
+    pub(super) fn leader(&self) -> Option<usize> {
         (0..NODES).find(|place| {
             let client = self.servers[*place].as_ref().map(Server::client);
             let info = client.and_then(|client| client.ok()?.run("ROLE").ok());
@@ -81,7 +81,7 @@ impl Nodes {
         })
     }
 
-    pub fn signal(&self, place: usize, signal: i32) {
+    pub(super) fn signal(&self, place: usize, signal: i32) {
         if let Some(server) = &self.servers[place] {
             server.signal(signal);
         }
@@ -89,7 +89,7 @@ impl Nodes {
 }
 
 /// Connects to the leader.
-pub fn leading_client(nodes: &Nodes) -> Client {
+pub(super) fn leading_client(nodes: &Nodes) -> Client {
     let began = Instant::now();
     loop {
         for server in nodes.servers.iter().flatten() {
@@ -106,7 +106,7 @@ pub fn leading_client(nodes: &Nodes) -> Client {
 }
 
 /// Reads at the leader, and reconnects if it steps down, as it may on a busy machine.
-pub fn read(nodes: &Nodes, client: &mut Client, command: &str) -> Value {
+pub(super) fn read(nodes: &Nodes, client: &mut Client, command: &str) -> Value {
     let began = Instant::now();
     loop {
         match client.run(command) {

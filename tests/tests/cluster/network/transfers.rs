@@ -16,7 +16,7 @@ use super::{NODES, PATIENCE_MS_MAX, Shared};
 const ACCOUNTS: u64 = 6;
 
 /// A transfer: its amount and accounts.
-pub struct Transfer {
+pub(super) struct Transfer {
     id: u64,
     amount: i64,
     from: u64,
@@ -25,7 +25,7 @@ pub struct Transfer {
 }
 
 /// Transfers between accounts, and checks each time that the balances sum to zero.
-pub fn transfer(shared: &Shared, seed: u64, first: u64) -> Vec<Transfer> {
+pub(super) fn transfer(shared: &Shared, seed: u64, first: u64) -> Vec<Transfer> {
     let mut rng = Rng::new(seed);
     let mut done = Vec::new();
     let mut node = 0;
@@ -79,7 +79,7 @@ fn balance(reply: &Reply) -> i64 {
 
 /// Checks that acknowledged transfers exist and none is partial. Reads atomically, because an
 /// unacknowledged one may still be in flight.
-pub fn check_transfers(nodes: &Nodes, transfers: &[Transfer]) {
+pub(super) fn check_transfers(nodes: &Nodes, transfers: &[Transfer]) {
     let mut client = leading_client(nodes);
     let accounts = (0..ACCOUNTS).map(|account| format!(" account:{account}"));
     let tags = transfers.iter().map(|transfer| format!(" t:{}", transfer.id));

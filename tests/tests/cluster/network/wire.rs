@@ -8,13 +8,13 @@ use simulator::cluster_sim::operation::Operation;
 use simulator::sim::client::{Reply, parse};
 
 /// A connection and its receive buffer.
-pub struct Wire {
+pub(super) struct Wire {
     stream: TcpStream,
     received: Vec<u8>,
 }
 
 impl Wire {
-    pub fn connect(address: SocketAddr, patience: Duration) -> std::io::Result<Wire> {
+    pub(super) fn connect(address: SocketAddr, patience: Duration) -> std::io::Result<Wire> {
         let stream = TcpStream::connect_timeout(&address, patience)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(patience))?;
@@ -23,7 +23,7 @@ impl Wire {
     }
 
     /// Sends `bytes` and reads `replies` replies; `None` if they do not arrive.
-    pub fn ask(&mut self, bytes: &[u8], replies: usize) -> Option<Vec<Reply>> {
+    pub(super) fn ask(&mut self, bytes: &[u8], replies: usize) -> Option<Vec<Reply>> {
         self.stream.write_all(bytes).ok()?;
         let mut all = Vec::new();
         while all.len() < replies {
@@ -42,7 +42,7 @@ impl Wire {
     }
 
     /// All replies of an operation, which may take two steps.
-    pub fn talk(&mut self, operation: Operation, bytes: &[u8]) -> Option<Vec<Reply>> {
+    pub(super) fn talk(&mut self, operation: Operation, bytes: &[u8]) -> Option<Vec<Reply>> {
         let all = operation.reply_count();
         if !matches!(operation, Operation::WatchIncrement { .. }) {
             return self.ask(bytes, all);

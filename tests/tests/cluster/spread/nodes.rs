@@ -18,7 +18,7 @@ use tempfile::TempDir;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const LOOK_PERIOD: Duration = Duration::from_millis(20);
 
-pub struct Nodes {
+pub(super) struct Nodes {
     pub cluster: Cluster,
     ports: Vec<Port>,
     /// Flags common to all nodes.
@@ -29,19 +29,19 @@ pub struct Nodes {
 
 /// A line of NODES SHARDS.
 #[derive(Debug)]
-pub struct Shard {
+pub(super) struct Shard {
     /// 0: none.
     pub leader: usize,
     pub voters: Vec<usize>,
 }
 
-pub struct Router {
+pub(super) struct Router {
     first: SocketAddr,
     clients: HashMap<SocketAddr, Client>,
 }
 
 #[track_caller]
-pub fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
+pub(super) fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < WAIT_MAX, "awaited in vain: {what}");
@@ -50,19 +50,19 @@ pub fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// All keys of a shard have one slot.
-pub fn key_of(shard: usize, name: &str) -> String {
+pub(super) fn key_of(shard: usize, name: &str) -> String {
     let mut keys = (0..).map(|tag| format!("{{{tag}}}{name}"));
     keys.find(|key| shard_of_slot(slot_of(key.as_bytes()), SHARDS) == shard).unwrap()
 }
 
 impl Nodes {
     /// Starts a cluster in which one node leads all shards.
-    pub fn start(count: usize, election_timeout_ms: &str) -> Nodes {
+    pub(super) fn start(count: usize, election_timeout_ms: &str) -> Nodes {
         Nodes::start_with(count, election_timeout_ms, "")
     }
 
     /// Each flag in `more` needs a leading space.
-    pub fn start_with(count: usize, election_timeout_ms: &str, more: &str) -> Nodes {
+    pub(super) fn start_with(count: usize, election_timeout_ms: &str, more: &str) -> Nodes {
         let flags =
             format!("--cluster-enabled yes --election-timeout-ms {election_timeout_ms}{more}");
         let cluster = Cluster::prepare(count, &[]).unwrap();
@@ -76,20 +76,20 @@ impl Nodes {
     }
 
     /// Starts a cluster with spread leaders and the balancer off.
-    pub fn start_spread(count: usize, election_timeout_ms: &str, replicas: u8) -> Nodes {
+    pub(super) fn start_spread(count: usize, election_timeout_ms: &str, replicas: u8) -> Nodes {
         let nodes = Nodes::start(count, election_timeout_ms);
         nodes.order(&format!("leaders spread --replicas {replicas}"));
         nodes.order("balance off");
         nodes
     }
 
-    pub fn restart(&mut self, node: usize) {
+    pub(super) fn restart(&mut self, node: usize) {
         self.launch(node);
         self.cluster.await_ready().unwrap();
     }
 
     /// Starts a server that joins as the next node.
-    pub fn join(&mut self) {
+    pub(super) fn join(&mut self) {
         let (directory, peers) = (tempfile::tempdir().unwrap(), Port::reserve().unwrap());
         self.ports.push(Port::reserve().unwrap());
         let (own, first) = (peers.number, self.cluster.peer_port(0));
@@ -101,32 +101,32 @@ impl Nodes {
     }
 
     /// The directory of the last node that joined.
-    pub fn directory_of_joined(&self) -> &std::path::Path {
+    pub(super) fn directory_of_joined(&self) -> &std::path::Path {
         self.joined.last().unwrap().0.path()
     }
 
-    pub fn address(&self, node: usize) -> SocketAddr {
+    pub(super) fn address(&self, node: usize) -> SocketAddr {
         ([127, 0, 0, 1], self.ports[node - 1].number).into()
     }
 
-    pub fn client(&self, node: usize) -> Client {
+    pub(super) fn client(&self, node: usize) -> Client {
         Client::connect(self.address(node)).unwrap()
     }
 
-    pub fn router(&self) -> Router {
+    pub(super) fn router(&self) -> Router {
         Router { first: self.address(1), clients: HashMap::new() }
     }
 
     /// The reply of this node, once it is not CLUSTERDOWN.
-    pub fn ask(&self, node: usize, command: &str) -> String {
+    pub(super) fn ask(&self, node: usize, command: &str) -> String {
         self.cluster.ask_at(node - 1, command).unwrap().flat()
     }
 
-    pub fn await_reply(&self, node: usize, command: &str, part: &str) {
+    pub(super) fn await_reply(&self, node: usize, command: &str, part: &str) {
         self.cluster.await_reply(node - 1, command, part).unwrap();
     }
 
-    pub fn shards(&self) -> Vec<Shard> {
+    pub(super) fn shards(&self) -> Vec<Shard> {
         let text = self.cluster.ask_until(0, "NODES SHARDS", |it| it.starts_with("leaders="));
         let shard = |line: &str| {
             let field = |name| line.split(' ').find_map(|it| it.strip_prefix(name)).unwrap();
@@ -137,7 +137,7 @@ impl Nodes {
     }
 
     /// Runs `quoring-ctl`. Returns its success and output.
-    pub fn ctl(&self, words: &str) -> (bool, String) {
+    pub(super) fn ctl(&self, words: &str) -> (bool, String) {
         let waits = ["leaders ", "move-shard ", "balance ", "drain "];
         let wait = if waits.iter().any(|it| words.starts_with(it)) { " --wait 30" } else { "" };
         let line = format!("{words}{wait} --at {}", self.address(1));
@@ -146,22 +146,22 @@ impl Nodes {
 
     /// Repeats a command until it succeeds: a stalled node counts as down for a moment.
     #[track_caller]
-    pub fn order(&self, words: &str) -> String {
+    pub(super) fn order(&self, words: &str) -> String {
         self.ctl_until(words, |is_done, _| is_done)
     }
 
     #[track_caller]
-    pub fn refuses(&self, words: &str, why: &str) {
+    pub(super) fn refuses(&self, words: &str, why: &str) {
         self.ctl_until(words, |is_done, said| !is_done && said.contains(why));
     }
 
     #[track_caller]
-    pub fn move_lead(&self, shard: usize, to: usize) {
+    pub(super) fn move_lead(&self, shard: usize, to: usize) {
         self.order(&format!("move-shard {shard} --to {to}"));
     }
 
     #[track_caller]
-    pub fn move_replica(&self, shard: usize, from: usize, to: usize) {
+    pub(super) fn move_replica(&self, shard: usize, from: usize, to: usize) {
         // If the balancer changes mid-move, its successor completes or reverts the move.
         self.ctl_until(&format!("move-shard {shard} --from {from} --to {to}"), |is_done, _| {
             let voters = self.shards().remove(shard).voters;
@@ -170,7 +170,7 @@ impl Nodes {
     }
 
     #[track_caller]
-    pub fn ctl_until(&self, words: &str, fits: impl Fn(bool, &str) -> bool) -> String {
+    pub(super) fn ctl_until(&self, words: &str, fits: impl Fn(bool, &str) -> bool) -> String {
         let began = Instant::now();
         loop {
             let (is_done, said) = self.ctl(words);
@@ -183,7 +183,7 @@ impl Nodes {
         }
     }
 
-    pub fn launch(&mut self, node: usize) {
+    pub(super) fn launch(&mut self, node: usize) {
         self.cluster.more = self.flags(node).split(' ').map(String::from).collect();
         self.cluster.launch_node(node - 1, Command::new(binary().unwrap())).unwrap();
     }
@@ -195,7 +195,7 @@ impl Nodes {
 
 impl Router {
     /// The first reply that is not MOVED. A lost connection reads as CLUSTERDOWN.
-    pub fn run(&mut self, command: &str) -> String {
+    pub(super) fn run(&mut self, command: &str) -> String {
         let (began, mut at) = (Instant::now(), self.first);
         loop {
             let reply = self.run_at(at, command).unwrap_or_else(|why| format!("CLUSTERDOWN {why}"));
@@ -206,7 +206,7 @@ impl Router {
     }
 
     /// Repeats a command through failovers, so it may run twice.
-    pub fn repeat(&mut self, command: &str) -> String {
+    pub(super) fn repeat(&mut self, command: &str) -> String {
         let mut reply = String::new();
         await_that(command, || {
             reply = self.run(command);
@@ -224,7 +224,7 @@ impl Router {
 }
 
 /// Whether this is an error that a cluster client may see while a node fails or starts.
-pub fn is_of_failover(reply: &str) -> bool {
+pub(super) fn is_of_failover(reply: &str) -> bool {
     let starts = ["CLUSTERDOWN ", "LOADING ", "ERR This node has lost the lead"];
     starts.iter().any(|start| reply.starts_with(start))
 }

@@ -11,7 +11,7 @@ use super::nodes::{Router, is_of_failover, key_of};
 /// Leaves CPU time for the nodes.
 const PAUSE: Duration = Duration::from_millis(5);
 
-pub struct Writer {
+pub(super) struct Writer {
     /// Dropping this stops the writer.
     goes_on: Sender<()>,
     /// A message for each round in which all shards have acknowledged.
@@ -21,18 +21,18 @@ pub struct Writer {
 
 impl Writer {
     /// Tolerates failover errors.
-    pub fn start(router: Router) -> Writer {
+    pub(super) fn start(router: Router) -> Writer {
         Writer::start_bearing(router, is_of_failover)
     }
 
     /// Tolerates no error or disconnect.
-    pub fn start_strict(router: Router) -> Writer {
+    pub(super) fn start_strict(router: Router) -> Writer {
         Writer::start_bearing(router, |_| false)
     }
 
     /// Waits until each shard has acknowledged a write that was sent from now on.
     #[track_caller]
-    pub fn await_round(&mut self) {
+    pub(super) fn await_round(&mut self) {
         self.rounds.try_iter().for_each(drop);
         for _ in 0..2 {
             self.rounds.recv_timeout(Duration::from_secs(60)).expect("all shards take writes");
@@ -40,7 +40,7 @@ impl Writer {
     }
 
     #[track_caller]
-    pub fn finish(mut self) {
+    pub(super) fn finish(mut self) {
         self.await_round();
         drop(self.goes_on);
         self.thread.join().unwrap();

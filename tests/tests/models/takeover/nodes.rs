@@ -10,11 +10,11 @@ use replication::release::resolve::{Content, PositionedRecord};
 use replication::release::{ReleaseTracker, Transaction};
 use replication::version::Versions;
 
-pub const NODES: usize = 3;
-pub const SHARDS: usize = 2;
+pub(super) const NODES: usize = 3;
+pub(super) const SHARDS: usize = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub(super) enum Kind {
     /// A leader's first entry, or that of an idle shard.
     Empty,
     Part(Arc<Transaction>),
@@ -23,7 +23,7 @@ pub enum Kind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Entry {
+pub(super) struct Entry {
     pub term: u8,
     /// The leader's decided index when it wrote this entry.
     pub said: Index,
@@ -31,7 +31,7 @@ pub struct Entry {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Replica {
+pub(super) struct Replica {
     pub term: u8,
     pub leads: bool,
     pub log: Vec<Entry>,
@@ -45,17 +45,17 @@ pub struct Replica {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Node {
+pub(super) struct Node {
     pub replicas: [Replica; SHARDS],
     pub release: ReleaseTracker,
     pub serves: bool,
 }
 
 /// An entry's outcome: its term, and whether it took effect.
-pub type Fate = Option<(u8, bool)>;
+pub(super) type Fate = Option<(u8, bool)>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct State {
+pub(super) struct State {
     pub nodes: Vec<Node>,
     /// The last leader elected for each shard.
     pub last: [usize; SHARDS],
@@ -69,22 +69,25 @@ pub struct State {
     pub takeovers: u8,
 }
 
-pub fn shard_id(shard: usize) -> ShardId {
+pub(super) fn shard_id(shard: usize) -> ShardId {
     ShardId(shard as u16)
 }
 
-pub fn index(place: usize) -> Index {
+pub(super) fn index(place: usize) -> Index {
     Index(place as u64)
 }
 
 impl Replica {
-    pub fn append(&mut self, kind: Kind, point: Index) {
+    pub(super) fn append(&mut self, kind: Kind, point: Index) {
         self.decided = self.decided.max(point);
         self.log.push(Entry { term: self.term, said: point, kind });
     }
 
     /// Recovers a log decided up to `through`: the effective entries, and where the shard ended.
-    pub fn read(&self, through: Index) -> Result<(Vec<Index>, Option<Index>), Contradiction> {
+    pub(super) fn read(
+        &self,
+        through: Index,
+    ) -> Result<(Vec<Index>, Option<Index>), Contradiction> {
         let members = Members::of_voters((1..=NODES as u64).map(NodeId));
         let base = SnapshotMeta { index: 0, term: 0, members, ended: None };
         let mut restart = Restart::new(vec![base], Versions::OWN);
@@ -117,12 +120,12 @@ impl Replica {
 }
 
 impl Node {
-    pub fn leads_all(&self) -> bool {
+    pub(super) fn leads_all(&self) -> bool {
         self.replicas.iter().all(|replica| replica.leads)
     }
 
     /// Delivers all messages between the node's cores.
-    pub fn pump(&mut self) {
+    pub(super) fn pump(&mut self) {
         while let Some(report) = self.release.poll_report() {
             self.release.on_report(report);
         }
@@ -130,7 +133,7 @@ impl Node {
     }
 
     /// Handles committed entries as `server::replica::work` does.
-    pub fn take_committed(&mut self, shard: usize) -> Result<(), &'static str> {
+    pub(super) fn take_committed(&mut self, shard: usize) -> Result<(), &'static str> {
         let (id, release) = (shard_id(shard), &mut self.release);
         let replica = &mut self.replicas[shard];
         let last = replica.committed;
@@ -172,7 +175,7 @@ impl Node {
     }
 
     /// A node stops serving once it loses any shard's leadership.
-    pub fn stop_if_lost(&mut self) -> Result<(), &'static str> {
+    pub(super) fn stop_if_lost(&mut self) -> Result<(), &'static str> {
         if !self.serves || self.leads_all() {
             return Ok(());
         }
@@ -192,11 +195,11 @@ impl Node {
 }
 
 impl State {
-    pub fn is_last(&self, node: usize) -> bool {
+    pub(super) fn is_last(&self, node: usize) -> bool {
         self.last.iter().all(|last| *last == node)
     }
 
-    pub fn note_fate(&mut self, shard: usize, place: usize, term: u8, effect: bool) {
+    pub(super) fn note_fate(&mut self, shard: usize, place: usize, term: u8, effect: bool) {
         let fates = &mut self.fates[shard];
         if fates.len() < place {
             fates.resize(place, None);
@@ -209,7 +212,7 @@ impl State {
     }
 
     /// Records the entries that a node has released after `from`.
-    pub fn note_released(&mut self, node: usize, shard: usize, from: Index) {
+    pub(super) fn note_released(&mut self, node: usize, shard: usize, from: Index) {
         let point = self.nodes[node].release.point(shard_id(shard));
         let replica = &self.nodes[node].replicas[shard];
         let voids: Vec<_> = (1..=replica.committed)
@@ -226,7 +229,7 @@ impl State {
     }
 
     /// Whether a transaction is permanently applied only in part.
-    pub fn is_half(&self) -> bool {
+    pub(super) fn is_half(&self) -> bool {
         self.transactions.iter().any(|(transaction, terms)| {
             let effects = transaction.participants.iter().filter_map(|part| {
                 let shard = usize::from(part.shard.0);
@@ -239,24 +242,24 @@ impl State {
     }
 }
 
-pub fn points(node: &Node) -> [Index; SHARDS] {
+pub(super) fn points(node: &Node) -> [Index; SHARDS] {
     std::array::from_fn(|shard| node.release.point(shard_id(shard)))
 }
 
 /// Raft's check that a log is at least as up to date as another.
-pub fn has_as_much(one: &Replica, other: &Replica) -> bool {
+pub(super) fn has_as_much(one: &Replica, other: &Replica) -> bool {
     let key = |replica: &Replica| (replica.log.last().map(|e| e.term), replica.log.len());
     key(one) >= key(other)
 }
 
-pub fn new_tracker(collects: bool) -> ReleaseTracker {
+pub(super) fn new_tracker(collects: bool) -> ReleaseTracker {
     let mut release = ReleaseTracker::new(SHARDS);
     release.collect_above(if collects { 1 } else { SHARDS });
     release
 }
 
 /// The first node has served in term 1, and all nodes know it.
-pub fn first_state(collects: bool) -> State {
+pub(super) fn first_state(collects: bool) -> State {
     let marker = Entry { term: 1, said: Index(0), kind: Kind::Marker };
     let follower = Replica {
         term: 1,

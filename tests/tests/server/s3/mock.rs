@@ -14,19 +14,19 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 /// Part of every secret and token.
-pub const SECRET: &str = "hidden";
+pub(super) const SECRET: &str = "hidden";
 
 /// A pseudo-status: the request takes effect, and gets no reply.
-pub const LOST: u16 = 0;
+pub(super) const LOST: u16 = 0;
 
 /// An endpoint that is reached only with the mock as a proxy.
-pub const PROXIED: &str = "http://store.localhost";
+pub(super) const PROXIED: &str = "http://store.localhost";
 
 const PAGE_NAMES: usize = 2;
 const ROLES: &str = "/latest/meta-data/iam/security-credentials/";
 
 #[derive(Default)]
-pub struct State {
+pub(super) struct State {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// Method, status and code of the next failures.
     pub faults: VecDeque<(&'static str, u16, &'static str)>,
@@ -44,7 +44,7 @@ pub struct State {
     pub parts_max: usize,
 }
 
-pub struct Mock {
+pub(super) struct Mock {
     pub url: String,
     state: Arc<Mutex<State>>,
 }
@@ -60,7 +60,7 @@ struct Request {
 type Reply = (u16, Vec<u8>);
 
 impl Mock {
-    pub fn start(tls: Option<&Authority>) -> Mock {
+    pub(super) fn start(tls: Option<&Authority>) -> Mock {
         let tls = tls.map(|ca| {
             let chain = vec![PemObject::from_pem_file(ca.path("server.crt")).unwrap()];
             let key = PemObject::from_pem_file(ca.path("server.key")).unwrap();
@@ -87,7 +87,7 @@ impl Mock {
         mock
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
 }

@@ -15,7 +15,7 @@ use crate::routes::Node;
 /// Delay between connection attempts.
 const REDIAL_NS: u64 = 20_000_000;
 
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The string, with `--verify`.
     Found(Vec<u8>),
     Missed,
@@ -26,7 +26,7 @@ pub enum Outcome {
 }
 
 #[derive(Default)]
-pub struct Link {
+pub(crate) struct Link {
     pub out: Vec<u8>,
     /// In order; `None` for a reply that is not its request's last.
     pub awaited: VecDeque<Option<Request>>,
@@ -40,7 +40,7 @@ pub struct Link {
     is_dirty: bool,
 }
 
-pub struct Links<'a> {
+pub(crate) struct Links<'a> {
     shared: &'a Shared,
     clients: usize,
     /// By node, then by client.
@@ -58,7 +58,7 @@ pub struct Links<'a> {
 }
 
 impl<'a> Links<'a> {
-    pub fn new(shared: &'a Shared, clients: usize) -> Links<'a> {
+    pub(crate) fn new(shared: &'a Shared, clients: usize) -> Links<'a> {
         let (links, dirty, closing, plain, outcomes) = Default::default();
         let failure = None;
         let disconnects = 0;
@@ -79,7 +79,7 @@ impl<'a> Links<'a> {
 
     /// The link, if it is ready. It is flushed next.
     #[inline]
-    pub fn take(&mut self, client: usize, node: usize, now_ns: u64) -> Option<&mut Link> {
+    pub(crate) fn take(&mut self, client: usize, node: usize, now_ns: u64) -> Option<&mut Link> {
         let id = node * self.clients + client;
         if id >= self.links.len() {
             self.links.resize_with(id + 1, Link::default);
@@ -94,7 +94,7 @@ impl<'a> Links<'a> {
     }
 
     /// Closes, opens and sends what is due.
-    pub fn flush(&mut self, net: &mut dyn Net, nodes: &[Node], now_ns: u64) -> Result<()> {
+    pub(crate) fn flush(&mut self, net: &mut dyn Net, nodes: &[Node], now_ns: u64) -> Result<()> {
         self.closing.drain(..).for_each(|socket| net.close(socket));
         for id in self.dirty.drain(..) {
             let link = &mut self.links[id];
@@ -116,7 +116,7 @@ impl<'a> Links<'a> {
         Ok(())
     }
 
-    pub fn on_event(&mut self, id: usize, event: Result<&[u8], &str>) {
+    pub(crate) fn on_event(&mut self, id: usize, event: Result<&[u8], &str>) {
         if self.links[id].socket.is_none() {
             return;
         }
@@ -128,7 +128,7 @@ impl<'a> Links<'a> {
 
     /// Closes links whose request or greeting has timed out. `limit` gives a node's timeout and
     /// error message.
-    pub fn expire(&mut self, now_ns: u64, limit: impl Fn(usize) -> (u64, &'static str)) {
+    pub(crate) fn expire(&mut self, now_ns: u64, limit: impl Fn(usize) -> (u64, &'static str)) {
         for id in 0..self.links.len() {
             let link = &self.links[id];
             let greeted_ns = (link.setup_replies_left > 0).then_some(link.dialed_ns);
@@ -194,7 +194,7 @@ impl<'a> Links<'a> {
 
 /// Whether an error in the greeting makes the connection useless. A user may lack permission for
 /// the last command, PING.
-pub fn is_refusal(error: &str, is_last: bool) -> bool {
+pub(crate) fn is_refusal(error: &str, is_last: bool) -> bool {
     !is_last || !error.starts_with("NOPERM")
 }
 

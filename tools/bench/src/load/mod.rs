@@ -5,13 +5,13 @@
 //! - [`template`]: the bytes of commands. [`verify`]: `--verify`.
 //! - [`tally`], [`histogram`]: counts and latencies.
 
-pub mod histogram;
-pub mod links;
+pub(crate) mod histogram;
+pub(crate) mod links;
 mod schedule;
-pub mod tally;
-pub mod template;
-pub mod verify;
-pub mod worker;
+pub(crate) mod tally;
+pub(crate) mod template;
+pub(crate) mod verify;
+pub(crate) mod worker;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,13 +24,13 @@ use crate::routes::Routes;
 use crate::workload::Workload;
 
 /// Connection settings for all nodes.
-pub struct Access {
+pub(crate) struct Access {
     pub tls: Option<Connector>,
     /// The first commands of a connection; at least one.
     pub greeting: Vec<Vec<u8>>,
 }
 
-pub struct Shared {
+pub(crate) struct Shared {
     pub workload: Workload,
     pub access: Arc<Access>,
     /// Values are slices of this buffer.
@@ -57,7 +57,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn publish(&self, routes: &Routes) {
+    pub(crate) fn publish(&self, routes: &Routes) {
         let mut published = lock(&self.routes);
         if *published != *routes {
             published.clone_from(routes);
@@ -66,13 +66,13 @@ impl Shared {
     }
 }
 
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// What all threads do next.
 #[derive(Clone, Copy)]
-pub enum Task {
+pub(crate) enum Task {
     Connect,
     /// This operation once for each key.
     Sweep(usize),
@@ -81,7 +81,7 @@ pub enum Task {
 
 /// The times of a stage.
 #[derive(Clone, Copy, Default)]
-pub struct Window {
+pub(crate) struct Window {
     pub begin_ns: u64,
     /// The end of the warm-up.
     pub from_ns: u64,
@@ -92,7 +92,7 @@ pub struct Window {
 
 /// An operation in flight.
 #[derive(Clone, Copy, Default)]
-pub struct Request {
+pub(crate) struct Request {
     /// Its latency counts from here.
     intended_ns: u64,
     /// Its timeout counts from here.

@@ -3,7 +3,7 @@
 use super::Window;
 use crate::keys::Random;
 
-pub struct Schedule {
+pub(super) struct Schedule {
     first_ns: u64,
     period_ns: f64,
     until_ns: u64,
@@ -17,7 +17,7 @@ pub struct Schedule {
 
 impl Schedule {
     /// The threads take turns, unless `random` makes the arrivals independent.
-    pub fn new(
+    pub(super) fn new(
         window: &Window,
         rate: f64,
         thread_index: usize,
@@ -39,16 +39,16 @@ impl Schedule {
         schedule
     }
 
-    pub fn end_at(&mut self, until_ns: u64) {
+    pub(crate) fn end_at(&mut self, until_ns: u64) {
         self.until_ns = until_ns;
         self.count = self.count_before(until_ns);
     }
 
-    pub fn next_ns(&self) -> Option<u64> {
+    pub(crate) fn next_ns(&self) -> Option<u64> {
         (self.issued < self.count).then(|| self.time_ns(self.issued))
     }
 
-    pub fn take_due(&mut self, now_ns: u64) -> Option<u64> {
+    pub(crate) fn take_due(&mut self, now_ns: u64) -> Option<u64> {
         let due_ns = self.next_ns().filter(|at_ns| *at_ns <= now_ns)?;
         self.issued += 1;
         if let Some(random) = &mut self.random {
@@ -61,7 +61,7 @@ impl Schedule {
 
     /// Drains the schedule. Returns the operations from `from_ns` on as (time, count) groups, about
     /// ten thousand at most.
-    pub fn take_rest(&mut self, from_ns: u64) -> Vec<(u64, u64)> {
+    pub(crate) fn take_rest(&mut self, from_ns: u64) -> Vec<(u64, u64)> {
         let first = std::mem::replace(&mut self.issued, self.count).max(self.count_before(from_ns));
         let size = (self.count.saturating_sub(first) / 10_000).max(1);
         let group = |begin: u64| (self.time_ns(begin), size.min(self.count - begin));

@@ -11,7 +11,7 @@ use super::{Request, Shared, Window, lock};
 const ERROR_TEXTS_MAX: usize = 20;
 
 #[derive(Clone)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Covers all operations due in the measured period, whatever their outcome.
     pub latency: Histogram,
     /// Operations that succeeded in the measured period.
@@ -21,11 +21,11 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub fn new(digits: u8) -> Counts {
+    pub(crate) fn new(digits: u8) -> Counts {
         Counts { latency: Histogram::new(digits), done: 0, errors: 0, misses: 0 }
     }
 
-    pub fn add(&mut self, other: &Counts) {
+    pub(crate) fn add(&mut self, other: &Counts) {
         self.latency.add(&other.latency);
         self.done += other.done;
         self.errors += other.errors;
@@ -34,14 +34,14 @@ impl Counts {
 }
 
 /// Operations by completion time, including warm-ups.
-pub struct Timeline {
+pub(crate) struct Timeline {
     /// 0 until the first stage begins.
     pub origin_ns: u64,
     pub interval_ns: u64,
     pub intervals: BTreeMap<u64, Counts>,
 }
 
-pub struct Tally {
+pub(crate) struct Tally {
     pub window: Window,
     /// Indexed like the workload's operations.
     pub operations: Vec<Counts>,
@@ -63,7 +63,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn new(shared: &Shared, window: Window) -> Tally {
+    pub(crate) fn new(shared: &Shared, window: Window) -> Tally {
         Tally {
             window,
             operations: vec![Counts::new(3); shared.workload.operations.len()],
@@ -83,7 +83,7 @@ impl Tally {
         }
     }
 
-    pub fn count(&mut self, request: &Request, error: Option<&str>, now_ns: u64) {
+    pub(crate) fn count(&mut self, request: &Request, error: Option<&str>, now_ns: u64) {
         let latency_ns = now_ns.saturating_sub(request.intended_ns);
         let counts = &mut self.operations[request.operation as usize];
         self.interval.latency.record(latency_ns, 1);
@@ -112,20 +112,20 @@ impl Tally {
 
     /// The time of the last success, if operations have timed out long after it. One that hangs
     /// while others succeed is not an outage.
-    pub fn down_since_ns(&self) -> Option<u64> {
+    pub(crate) fn down_since_ns(&self) -> Option<u64> {
         (self.timed_out_ns > self.done_ns + self.timeout_ns / 2).then_some(self.done_ns)
     }
 
     /// Moves a finished interval to the timeline.
     #[inline]
-    pub fn roll(&mut self, shared: &Shared, now_ns: u64) {
+    pub(crate) fn roll(&mut self, shared: &Shared, now_ns: u64) {
         if now_ns >= self.interval_end_ns {
             self.publish(shared, now_ns);
         }
     }
 
     #[cold]
-    pub fn publish(&mut self, shared: &Shared, now_ns: u64) {
+    pub(crate) fn publish(&mut self, shared: &Shared, now_ns: u64) {
         let mut timeline = lock(&shared.timeline);
         if self.interval.latency.count() > 0 {
             let counts = timeline.intervals.entry(self.interval_number);
@@ -137,7 +137,7 @@ impl Tally {
             timeline.origin_ns + (self.interval_number + 1) * timeline.interval_ns;
     }
 
-    pub fn add(&mut self, other: Tally) {
+    pub(crate) fn add(&mut self, other: Tally) {
         self.window.until_ns = self.window.until_ns.max(other.window.until_ns);
         self.operations.iter_mut().zip(&other.operations).for_each(|(sum, more)| sum.add(more));
         self.done_ns = self.done_ns.max(other.done_ns);

@@ -8,9 +8,9 @@ use crate::resp::{write_head, write_word};
 use crate::workload::{Size, Workload};
 
 /// Number of pool offsets at which a value may start.
-pub const POOL_PLACES: u64 = 1 << 16;
+pub(crate) const POOL_PLACES: u64 = 1 << 16;
 
-pub const KEY_DIGITS: usize = 12;
+pub(crate) const KEY_DIGITS: usize = 12;
 
 /// A record of YCSB.
 const RECORD_FIELDS: u8 = 10;
@@ -126,7 +126,7 @@ impl Template {
     }
 
     /// Replaces `word` by the one that decides the slot.
-    pub fn write_routing(&self, filling: &Filling<'_>, word: &mut Vec<u8>) {
+    pub(crate) fn write_routing(&self, filling: &Filling<'_>, word: &mut Vec<u8>) {
         filling.write_pieces(&self.routing, &mut Random(!filling.seed), word);
     }
 }

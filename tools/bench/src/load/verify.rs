@@ -24,7 +24,7 @@ const EXAMPLES_MAX: usize = 10;
 
 const WRITE: &str = "set <key> <value>";
 
-pub fn check_workload(workload: &Workload) -> Result<()> {
+pub(crate) fn check_workload(workload: &Workload) -> Result<()> {
     for operation in &workload.operations {
         let is_known = |shape: &str| shape == WRITE || shape == "get <key>";
         let shapes: Vec<&str> = operation.commands.iter().map(|it| &*it.shape).collect();
@@ -53,7 +53,7 @@ pub fn check_workload(workload: &Workload) -> Result<()> {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Findings {
+pub(crate) struct Findings {
     pub reads_checked: u64,
     pub writes_in_doubt: u64,
     pub violations: u64,
@@ -63,7 +63,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub fn add(&mut self, other: Findings) {
+    pub(crate) fn add(&mut self, other: Findings) {
         self.reads_checked += other.reads_checked;
         self.writes_in_doubt += other.writes_in_doubt;
         self.violations += other.violations;
@@ -73,7 +73,7 @@ impl Findings {
 }
 
 /// The writes of one thread.
-pub struct Ledger<'a> {
+pub(crate) struct Ledger<'a> {
     shared: &'a Shared,
     stamp: u64,
     thread_index: u64,
@@ -87,7 +87,7 @@ pub struct Ledger<'a> {
 }
 
 impl<'a> Ledger<'a> {
-    pub fn new(shared: &'a Shared, thread_index: usize) -> Option<Ledger<'a>> {
+    pub(crate) fn new(shared: &'a Shared, thread_index: usize) -> Option<Ledger<'a>> {
         let stamp = shared.stamp?;
         let versions = vec![(0, 0); shared.workload.key_count as usize / shared.threads + 1];
         let (in_flight, in_doubt, value, findings) = Default::default();
@@ -96,7 +96,7 @@ impl<'a> Ledger<'a> {
     }
 
     /// Moves the request to the nearest key of this thread, and records it.
-    pub fn begin(&mut self, request: &mut Request) {
+    pub(crate) fn begin(&mut self, request: &mut Request) {
         let threads = self.shared.threads as u64;
         let near = request.key - request.key % threads + self.thread_index;
         let key = if near < self.shared.workload.key_count { near } else { near - threads };
@@ -113,7 +113,7 @@ impl<'a> Ledger<'a> {
     }
 
     /// The value of a write.
-    pub fn value_of(&mut self, request: &Request) -> &[u8] {
+    pub(crate) fn value_of(&mut self, request: &Request) -> &[u8] {
         let size = self.shared.workload.operations[request.operation as usize].value_size;
         let length = Random(request.seed).within(size.0) as usize;
         self.make_value(request.key, request.version, length);
@@ -121,14 +121,14 @@ impl<'a> Ledger<'a> {
     }
 
     /// Records a write whose outcome is unknown.
-    pub fn doubt(&mut self, request: &Request) {
+    pub(crate) fn doubt(&mut self, request: &Request) {
         if request.version > 0 && self.in_doubt.insert((request.key, request.version)) {
             self.findings.writes_in_doubt += 1;
         }
     }
 
     /// `reply`: the string of a read that found one, or `Err` if the request has failed.
-    pub fn end(&mut self, request: &Request, reply: Result<Option<&[u8]>, ()>) {
+    pub(crate) fn end(&mut self, request: &Request, reply: Result<Option<&[u8]>, ()>) {
         self.in_flight.remove(&(request.key, request.version));
         let index = request.key as usize / self.shared.threads;
         let (sent, floor) = &mut self.versions[index];

@@ -48,7 +48,7 @@ const SWEEP_BYTES: u64 = 64 << 10;
 const TRANSIENT_ERRORS: [&str; 5] =
     ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"];
 
-pub struct Worker<'a> {
+pub(crate) struct Worker<'a> {
     shared: &'a Shared,
     thread_index: usize,
     links: Links<'a>,
@@ -81,7 +81,7 @@ enum Source {
 }
 
 impl<'a> Worker<'a> {
-    pub fn new(shared: &'a Shared, thread_index: usize) -> Worker<'a> {
+    pub(crate) fn new(shared: &'a Shared, thread_index: usize) -> Worker<'a> {
         let clients = (shared.clients + shared.threads - 1 - thread_index) / shared.threads;
         let routes = lock(&shared.routes).clone();
         Worker {
@@ -106,7 +106,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    pub fn carry_out(&mut self, net: &mut dyn Net, task: Task) -> Result<Tally> {
+    pub(crate) fn carry_out(&mut self, net: &mut dyn Net, task: Task) -> Result<Tally> {
         let shared = self.shared;
         let window = if let Task::Measure(window) = task { window } else { Window::default() };
         self.tally = Tally::new(shared, window);

@@ -16,7 +16,7 @@ use super::{CLOSED, Net, OnEvent, append, insert};
 
 const TIMER: u64 = u64::MAX;
 
-pub struct Epoll {
+pub(super) struct Epoll {
     poll: OwnedFd,
     /// Needed because epoll's own timeout has millisecond resolution.
     timer: OwnedFd,
@@ -36,7 +36,7 @@ struct Socket {
 }
 
 impl Epoll {
-    pub fn new() -> io::Result<Epoll> {
+    pub(super) fn new() -> io::Result<Epoll> {
         let poll = epoll::create(CreateFlags::CLOEXEC)?;
         let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
         epoll::add(&poll, &timer, EventData::new_u64(TIMER), EventFlags::IN)?;

@@ -3,8 +3,8 @@
 //! [`tls`] lies between them and the protocol. [`process`]: clocks, limits and signals.
 
 mod epoll;
-pub mod process;
-pub mod tls;
+pub(crate) mod process;
+pub(crate) mod tls;
 mod uring;
 
 use std::io;
@@ -18,11 +18,11 @@ use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use crate::options::Io;
 
 /// Receives an owner's bytes or socket error. After an error the owner closes the socket.
-pub type OnEvent<'a> = dyn FnMut(usize, Result<&[u8], &str>) + 'a;
+pub(crate) type OnEvent<'a> = dyn FnMut(usize, Result<&[u8], &str>) + 'a;
 
 const CLOSED: &str = "the server has closed the connection";
 
-pub trait Net {
+pub(crate) trait Net {
     /// Registers a socket that may still be connecting. Returns its index.
     fn open(&mut self, socket: OwnedFd, owner: usize) -> io::Result<usize>;
 
@@ -37,11 +37,11 @@ pub trait Net {
 }
 
 /// The requested backend, or the best available.
-pub fn choose(requested: Option<Io>) -> Io {
+pub(crate) fn choose(requested: Option<Io>) -> Io {
     requested.unwrap_or_else(|| if uring::Uring::new().is_ok() { Io::Uring } else { Io::Epoll })
 }
 
-pub fn start(io: Io) -> Result<Box<dyn Net>> {
+pub(crate) fn start(io: Io) -> Result<Box<dyn Net>> {
     Ok(match io {
         Io::Uring => {
             Box::new(uring::Uring::new().context("io_uring is unavailable; use --io epoll")?)
@@ -51,7 +51,7 @@ pub fn start(io: Io) -> Result<Box<dyn Net>> {
 }
 
 /// Begins to connect.
-pub fn dial(address: SocketAddr) -> io::Result<OwnedFd> {
+pub(crate) fn dial(address: SocketAddr) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = net::socket_with(family, SocketType::STREAM, flags, None)?;

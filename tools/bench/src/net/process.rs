@@ -11,17 +11,17 @@ use rustix::time::{ClockId, clock_gettime};
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-pub fn now_ns() -> u64 {
+pub(crate) fn now_ns() -> u64 {
     read(ClockId::Monotonic)
 }
 
 /// The processor time of all threads.
-pub fn cpu_ns() -> u64 {
+pub(crate) fn cpu_ns() -> u64 {
     read(ClockId::ProcessCPUTime)
 }
 
 /// Raises the limit of open files. The first Ctrl-C only ends the run early.
-pub fn prepare() {
+pub(crate) fn prepare() {
     extern "C" fn on_signal(signal: libc::c_int) {
         INTERRUPTED.store(true, Ordering::Relaxed);
         // SAFETY: `signal` may be called in a handler.
@@ -35,12 +35,12 @@ pub fn prepare() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-pub fn is_interrupted() -> bool {
+pub(crate) fn is_interrupted() -> bool {
     INTERRUPTED.load(Ordering::Relaxed)
 }
 
 /// Makes the calling thread wake up on time, and pins it if each processor has one thread.
-pub fn prepare_thread(thread_index: usize, threads: usize) {
+pub(crate) fn prepare_thread(thread_index: usize, threads: usize) {
     // Where either is refused, the measurement is a little less steady.
     let _ = set_current_timer_slack(std::num::NonZeroU64::new(1));
     let allowed = sched_getaffinity(None).unwrap_or_else(|_| CpuSet::new());

@@ -42,14 +42,14 @@ pub struct TlsFlags {
     insecure: bool,
 }
 
-pub struct Connector {
+pub(crate) struct Connector {
     config: Arc<ClientConfig>,
     name: Option<String>,
 }
 
 impl Connector {
     /// `None` for plain connections.
-    pub fn new(flags: &TlsFlags) -> Result<Option<Connector>> {
+    pub(crate) fn new(flags: &TlsFlags) -> Result<Option<Connector>> {
         if *flags == TlsFlags::default() {
             return Ok(None);
         }
@@ -79,7 +79,7 @@ impl Connector {
         Ok(Some(Connector { config: Arc::new(config), name: flags.sni.clone() }))
     }
 
-    pub fn begin(&self, host: &str) -> Result<ClientConnection> {
+    pub(crate) fn begin(&self, host: &str) -> Result<ClientConnection> {
         let name = ServerName::try_from(self.name.as_deref().unwrap_or(host).to_owned())?;
         let mut session = ClientConnection::new(self.config.clone(), name)?;
         // The pipeline depth bounds the buffered data.
@@ -89,7 +89,7 @@ impl Connector {
 }
 
 /// Replaces plaintext with the session's pending TLS output.
-pub fn seal(session: &mut ClientConnection, bytes: &mut Vec<u8>) -> std::io::Result<()> {
+pub(crate) fn seal(session: &mut ClientConnection, bytes: &mut Vec<u8>) -> std::io::Result<()> {
     session.writer().write_all(bytes)?;
     bytes.clear();
     while session.wants_write() {
@@ -99,7 +99,11 @@ pub fn seal(session: &mut ClientConnection, bytes: &mut Vec<u8>) -> std::io::Res
 }
 
 /// Decrypts received bytes and appends them to `plain`.
-pub fn unseal(session: &mut ClientConnection, mut bytes: &[u8], plain: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn unseal(
+    session: &mut ClientConnection,
+    mut bytes: &[u8],
+    plain: &mut Vec<u8>,
+) -> Result<()> {
     // Nothing is read after the session has closed.
     while !bytes.is_empty() && session.read_tls(&mut bytes)? > 0 {
         session.process_new_packets()?;

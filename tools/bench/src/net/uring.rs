@@ -24,7 +24,7 @@ const ENTRIES: u32 = 512;
 #[repr(C, align(65536))]
 struct Entries([[u64; 2]; BUFFERS as usize]);
 
-pub struct Uring {
+pub(super) struct Uring {
     ring: IoUring,
     /// Neither is ever freed: the kernel tears a ring down after its close has returned.
     entries: *mut BufRingEntry,
@@ -48,7 +48,7 @@ struct Socket {
 }
 
 impl Uring {
-    pub fn new() -> io::Result<Uring> {
+    pub(super) fn new() -> io::Result<Uring> {
         let mut builder = IoUring::builder();
         builder.setup_single_issuer().setup_defer_taskrun().setup_submit_all();
         let ring = builder.setup_cqsize(ENTRIES * 8).build(ENTRIES)?;

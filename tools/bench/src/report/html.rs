@@ -39,7 +39,7 @@ ul { font-size: .9em; padding-left: 1.2em } h1, li, .setup { overflow-wrap: anyw
 
 const LATENCY: Axis = Axis { title: "latency", scale: Scale::Logarithmic, show: time };
 
-pub fn page(runs: &[Run]) -> String {
+pub(crate) fn page(runs: &[Run]) -> String {
     let names = tables::names(runs);
     let title = escape(&names.join(" and "));
     let mut body = format!("<h1>{title}</h1>\n");

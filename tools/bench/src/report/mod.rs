@@ -2,18 +2,18 @@
 //!
 //! - [`results`]: the data. `tables`, [`units`]: their words. [`html`], `plot`: the page.
 
-pub mod html;
+pub(crate) mod html;
 mod plot;
-pub mod results;
+pub(crate) mod results;
 mod tables;
 #[cfg(test)]
 mod tests;
-pub mod units;
+pub(crate) mod units;
 
 use results::{Figures, Run};
 use tables::Table;
 
-pub fn text(runs: &[Run]) -> String {
+pub(crate) fn text(runs: &[Run]) -> String {
     let lines = |lines: Vec<String>| lines.into_iter().map(|it| it + "\n").collect::<String>();
     if let Some((table, notes)) = tables::comparison(runs) {
         return aligned(&table) + &lines(notes) + &lines(tables::all_alarms(runs));
@@ -26,7 +26,7 @@ pub fn text(runs: &[Run]) -> String {
 }
 
 /// An object for one run, an array for two.
-pub fn json(runs: &[Run]) -> String {
+pub(crate) fn json(runs: &[Run]) -> String {
     let text = match runs {
         [run] => serde_json::to_string_pretty(run),
         runs => serde_json::to_string_pretty(runs),
@@ -34,7 +34,7 @@ pub fn json(runs: &[Run]) -> String {
     text.expect("all keys of maps are texts") + "\n"
 }
 
-pub fn csv(runs: &[Run]) -> String {
+pub(crate) fn csv(runs: &[Run]) -> String {
     let latencies = Figures::LATENCIES.map(|name| name.replace('.', "_") + "_us").join(",");
     let mut text = format!(
         "run,stage,offered_per_second,operation,done,per_second,errors,misses,{latencies}\n"

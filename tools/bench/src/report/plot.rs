@@ -20,19 +20,19 @@ const COLOURS: [&str; 7] =
 const DASHES: [&str; 4] = ["none", "7 4", "2 3", "10 3 2 3"];
 
 /// Dash style of guide lines, which are not measurements.
-pub const DASH_OF_GUIDES: usize = 3;
+pub(crate) const DASH_OF_GUIDES: usize = 3;
 
 /// Lines with at most this many points get markers.
 const DOTS_MAX: usize = 16;
 
-pub struct Axis {
+pub(super) struct Axis {
     pub title: &'static str,
     pub scale: Scale,
     pub show: fn(f64) -> String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Scale {
+pub(super) enum Scale {
     /// From 0.
     Linear,
     /// The nines of a percentile, from 0: a tick at the median and at each whole number.
@@ -40,7 +40,7 @@ pub enum Scale {
     Logarithmic,
 }
 
-pub struct Line {
+pub(super) struct Line {
     pub name: String,
     pub colour: usize,
     pub dash: usize,
@@ -48,10 +48,10 @@ pub struct Line {
     pub points: Vec<(f64, f64)>,
 }
 
-pub const GAP: (f64, f64) = (f64::NAN, f64::NAN);
+pub(crate) const GAP: (f64, f64) = (f64::NAN, f64::NAN);
 
 /// A range of x.
-pub struct Span {
+pub(super) struct Span {
     pub range: (f64, f64),
     /// The CSS class of the background.
     pub class: &'static str,
@@ -60,7 +60,7 @@ pub struct Span {
 }
 
 /// A vertical line with a label, at the end of a band if it has a start.
-pub struct Mark {
+pub(super) struct Mark {
     pub from: Option<f64>,
     pub x: f64,
     pub label: &'static str,
@@ -68,7 +68,7 @@ pub struct Mark {
     pub colour: usize,
 }
 
-pub struct Plot {
+pub(super) struct Plot {
     pub title: &'static str,
     pub x: Axis,
     pub y: Axis,
@@ -83,18 +83,18 @@ pub struct Plot {
     pub caption: String,
 }
 
-pub fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 impl Plot {
-    pub fn new(title: &'static str, x: Axis, y: Axis, lines: Vec<Line>) -> Plot {
+    pub(super) fn new(title: &'static str, x: Axis, y: Axis, lines: Vec<Line>) -> Plot {
         let (marks, spans, crosses, x_most, caption) = Default::default();
         Plot { title, x, y, lines, marks, spans, crosses, x_most, caption }
     }
 
     /// Nothing if there is no point.
-    pub fn html(mut self) -> String {
+    pub(super) fn html(mut self) -> String {
         let can_plot = |(x, y): &(f64, f64)| self.x.can_plot(*x) && self.y.can_plot(*y);
         self.lines.retain(|line| line.points.iter().any(can_plot));
         if self.lines.is_empty() {

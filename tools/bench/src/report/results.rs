@@ -12,13 +12,13 @@ use crate::load::verify::Findings;
 use crate::workload::Workload;
 
 /// The version of the file. A new field is an `Option`, which an older file may lack.
-pub const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 
 /// An open loop below this share of its rate has fallen short.
 const ACHIEVED_SHARE: f64 = 0.95;
 
 #[derive(Serialize, Deserialize)]
-pub struct Run {
+pub(crate) struct Run {
     pub format: u32,
     pub name: String,
     pub server: String,
@@ -42,7 +42,7 @@ pub struct Run {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Stage {
+pub(crate) struct Stage {
     /// `None` for a closed loop.
     pub offered_per_second: Option<f64>,
     /// The measured time, on the timeline.
@@ -65,7 +65,7 @@ pub struct Stage {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Figures {
+pub(crate) struct Figures {
     pub name: String,
     pub done: u64,
     pub per_second: f64,
@@ -81,7 +81,7 @@ pub struct Figures {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Point {
+pub(crate) struct Point {
     /// The middle of its interval, from the start of the first stage.
     pub at_s: f64,
     pub per_second: f64,
@@ -92,7 +92,7 @@ pub struct Point {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Event {
+pub(crate) struct Event {
     /// For a failover: the old leader's last reply.
     pub from_s: Option<f64>,
     pub at_s: f64,
@@ -102,13 +102,13 @@ pub struct Event {
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum EventKind {
+pub(crate) enum EventKind {
     Checkpoint,
     Failover,
 }
 
 impl EventKind {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             EventKind::Checkpoint => "checkpoint",
             EventKind::Failover => "failover",
@@ -117,7 +117,7 @@ impl EventKind {
 }
 
 impl Run {
-    pub fn read(path: &Path) -> Result<Run> {
+    pub(crate) fn read(path: &Path) -> Result<Run> {
         let name = path.display();
         let text = crate::read_text(path).with_context(|| format!("cannot read {name}"))?;
         let failure = || format!("{name} is not the --json file of one run");
@@ -128,19 +128,19 @@ impl Run {
     }
 
     /// Whether the server has worked in each stage and at its end, and nothing wrong was found.
-    pub fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         self.stages.iter().all(|stage| stage.all.done > 0 && stage.down_since_s.is_none())
             && self.verification.as_ref().is_none_or(|it| it.violations + it.keys_unread == 0)
     }
 
     /// The time between two points of the timeline.
-    pub fn interval_s(&self) -> f64 {
+    pub(crate) fn interval_s(&self) -> f64 {
         self.timeline.first().map_or(0.0, |first| first.at_s * 2.0)
     }
 
     /// The times in which operations were due and none succeeded. A low rate leaves intervals empty
     /// too.
-    pub fn outages(&self) -> Vec<(f64, f64)> {
+    pub(crate) fn outages(&self) -> Vec<(f64, f64)> {
         let (half_s, is_idle) = (self.interval_s() / 2.0, |it: &Point| it.per_second == 0.0);
         let spans = self.timeline.chunk_by(|a, b| is_idle(a) == is_idle(b));
         let spans = spans.filter(|points| is_idle(&points[0]));
@@ -156,7 +156,7 @@ impl Run {
 
 impl Stage {
     /// `None` if it has ended in its warm-up.
-    pub fn of(
+    pub(crate) fn of(
         tally: &Tally,
         workload: &Workload,
         origin_ns: u64,
@@ -188,18 +188,18 @@ impl Stage {
         })
     }
 
-    pub fn until_s(&self) -> f64 {
+    pub(crate) fn until_s(&self) -> f64 {
         self.from_s + self.seconds
     }
 
     /// Whether an open loop missed its rate, allowing for two operations at the boundaries.
-    pub fn falls_short(&self) -> bool {
+    pub(crate) fn falls_short(&self) -> bool {
         let due = self.offered_per_second.unwrap_or(0.0) * self.seconds;
         self.all.done as f64 + 2.0 < due * ACHIEVED_SHARE
     }
 
     /// `samples` holds times and cumulative CPU seconds.
-    pub fn note_server_cpu(&mut self, samples: &[(u64, f64)], origin_ns: u64) {
+    pub(crate) fn note_server_cpu(&mut self, samples: &[(u64, f64)], origin_ns: u64) {
         let seconds = |ns: u64| (ns as f64 - origin_ns as f64) / 1e9;
         let measured = self.from_s..self.until_s();
         let mut within = samples.iter().filter(|it| measured.contains(&seconds(it.0)));
@@ -209,13 +209,13 @@ impl Stage {
     }
 
     /// The processor time of an operation, given the processors in use.
-    pub fn cpu_us(&self, processors: Option<f64>) -> Option<f64> {
+    pub(crate) fn cpu_us(&self, processors: Option<f64>) -> Option<f64> {
         processors.filter(|_| self.all.done > 0).map(|it| it * 1e6 / self.all.per_second)
     }
 }
 
 impl Figures {
-    pub const LATENCIES: [&str; 7] = ["mean", "p50", "p90", "p99", "p99.9", "p99.99", "max"];
+    pub(crate) const LATENCIES: [&str; 7] = ["mean", "p50", "p90", "p99", "p99.9", "p99.99", "max"];
 
     fn of(name: &str, counts: &Counts, seconds: f64) -> Figures {
         let Counts { latency, done, errors, misses } = counts;
@@ -236,7 +236,7 @@ impl Figures {
     }
 
     /// In the order of [`Figures::LATENCIES`]. An operation that has never run has none.
-    pub fn latencies_us(&self) -> [Option<f64>; 7] {
+    pub(crate) fn latencies_us(&self) -> [Option<f64>; 7] {
         let Figures { mean_us, p50_us, p90_us, p99_us, p99_9_us, p99_99_us, max_us, .. } = *self;
         [mean_us, p50_us, p90_us, p99_us, p99_9_us, p99_99_us, max_us]
             .map(|it| (max_us > 0.0).then_some(it))
@@ -244,14 +244,14 @@ impl Figures {
 }
 
 /// The end of the last stage, or of its last operation if that has come much later.
-pub fn timeline_end_s(timeline: &Timeline, until_s: f64) -> f64 {
+pub(crate) fn timeline_end_s(timeline: &Timeline, until_s: f64) -> f64 {
     let interval_s = timeline.interval_ns as f64 / 1e9;
     let last = timeline.intervals.keys().next_back().map_or(0.0, |it| *it as f64);
     if (last - 1.0) * interval_s > until_s { (last + 1.5) * interval_s } else { until_s }
 }
 
 /// The whole intervals until this time.
-pub fn points_of(timeline: &Timeline, end_s: f64) -> Vec<Point> {
+pub(crate) fn points_of(timeline: &Timeline, end_s: f64) -> Vec<Point> {
     let interval_s = timeline.interval_ns as f64 / 1e9;
     let point = |number: u64| {
         let counts = timeline.intervals.get(&number);

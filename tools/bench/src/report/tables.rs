@@ -4,7 +4,7 @@ use super::results::{Figures, Run, Stage};
 use super::units::{count, date, digits, time};
 
 /// The first row is the header. The first two columns are names, the others figures.
-pub type Table = Vec<Vec<String>>;
+pub(super) type Table = Vec<Vec<String>>;
 
 /// Above this CPU share, the load generator may be the bottleneck.
 const BUSY_SHARE: f64 = 0.9;
@@ -12,7 +12,7 @@ const BUSY_SHARE: f64 = 0.9;
 /// In place of a figure that was not measured.
 const NONE: &str = "-";
 
-pub fn setup(run: &Run) -> String {
+pub(crate) fn setup(run: &Run) -> String {
     let Run { server, workload, clients, pipeline, threads, io, .. } = run;
     let (at, tls) = (run.addresses.join(", "), if run.tls { " with TLS" } else { "" });
     let (clients, threads) = (counted(*clients, "client"), counted(*threads, "thread"));
@@ -32,11 +32,11 @@ fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-pub fn title(stage: &Stage) -> String {
+pub(crate) fn title(stage: &Stage) -> String {
     stage.offered_per_second.map_or("closed loop".into(), |rate| format!("{}/s", count(rate)))
 }
 
-pub fn stages(run: &Run) -> Table {
+pub(super) fn stages(run: &Run) -> Table {
     let head = [&["load", "operation", "ops/s"][..], &Figures::LATENCIES, &["misses", "errors"]];
     let mut table = vec![head.concat().into_iter().map(Into::into).collect()];
     for stage in &run.stages {
@@ -53,7 +53,7 @@ pub fn stages(run: &Run) -> Table {
 }
 
 /// Further facts about a run, one sentence each.
-pub fn notes(run: &Run) -> Vec<String> {
+pub(crate) fn notes(run: &Run) -> Vec<String> {
     let mut notes = Vec::new();
     for stage in &run.stages {
         let mut note = |text: String| notes.push(format!("{}: {text}", title(stage)));
@@ -113,7 +113,7 @@ fn verify_result(run: &Run) -> Option<(bool, String)> {
 }
 
 /// Warnings that cast doubt on a run's figures.
-pub fn alarms(run: &Run) -> Vec<String> {
+pub(crate) fn alarms(run: &Run) -> Vec<String> {
     let mut alarms = Vec::new();
     for stage in &run.stages {
         let alarm = match stage.down_since_s {
@@ -134,7 +134,7 @@ pub fn alarms(run: &Run) -> Vec<String> {
 }
 
 /// With several runs, each warning starts with the run's name.
-pub fn all_alarms(runs: &[Run]) -> Vec<String> {
+pub(crate) fn all_alarms(runs: &[Run]) -> Vec<String> {
     let named = |(run, name): (&Run, String)| {
         let label = if runs.len() > 1 { name + ": " } else { String::new() };
         alarms(run).into_iter().map(move |alarm| format!("{label}{alarm}"))
@@ -143,7 +143,7 @@ pub fn all_alarms(runs: &[Run]) -> Vec<String> {
 }
 
 /// The names of the runs, told apart if they are equal.
-pub fn names(runs: &[Run]) -> Vec<String> {
+pub(super) fn names(runs: &[Run]) -> Vec<String> {
     match runs {
         [a, b] if a.name == b.name => vec![format!("{} (1)", a.name), format!("{} (2)", b.name)],
         _ => runs.iter().map(|run| run.name.clone()).collect(),
@@ -151,7 +151,7 @@ pub fn names(runs: &[Run]) -> Vec<String> {
 }
 
 /// For two runs: their figures side by side, and how their setups differ.
-pub fn comparison(runs: &[Run]) -> Option<(Table, Vec<String>)> {
+pub(crate) fn comparison(runs: &[Run]) -> Option<(Table, Vec<String>)> {
     let [first, second] = runs else { return None };
     let head = [vec!["load".into(), "figure".into()], names(runs), vec!["second / first".into()]];
     let mut table = vec![head.concat()];

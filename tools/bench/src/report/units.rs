@@ -1,6 +1,6 @@
 //! Formats numbers with three digits and a unit.
 
-pub fn time(us: f64) -> String {
+pub(crate) fn time(us: f64) -> String {
     match us {
         ..999.5 => format!("{} µs", digits(us)),
         ..999_500.0 => format!("{} ms", digits(us / 1e3)),
@@ -8,7 +8,7 @@ pub fn time(us: f64) -> String {
     }
 }
 
-pub fn count(count: f64) -> String {
+pub(crate) fn count(count: f64) -> String {
     match count {
         ..999.5 => digits(count),
         ..999_500.0 => format!("{}k", digits(count / 1e3)),
@@ -16,7 +16,7 @@ pub fn count(count: f64) -> String {
     }
 }
 
-pub fn digits(value: f64) -> String {
+pub(crate) fn digits(value: f64) -> String {
     let text = match value {
         ..9.995 => format!("{value:.2}"),
         ..99.95 => format!("{value:.1}"),
@@ -26,7 +26,7 @@ pub fn digits(value: f64) -> String {
 }
 
 /// As `2026-12-26 05:52 UTC`.
-pub fn date(unix_s: u64) -> String {
+pub(crate) fn date(unix_s: u64) -> String {
     let days_of = |year: u64| match (year % 4, year % 100, year % 400) {
         (0, 1.., _) | (_, _, 0) => 366,
         _ => 365,

@@ -10,7 +10,7 @@ use tools::ctl::shards::{self, Change, WaitFlags};
 use tools::ctl::{archive, nodes};
 
 #[derive(Subcommand)]
-pub enum ShardAction {
+pub(crate) enum ShardAction {
     /// Spread the leaders of the shards over the nodes, or bring them together
     #[command(subcommand)]
     Leaders(LeadersAction),
@@ -45,7 +45,7 @@ pub enum ShardAction {
 }
 
 #[derive(Subcommand)]
-pub enum LeadersAction {
+pub(crate) enum LeadersAction {
     /// Give each shard a leader of its own, or change the number of replicas
     Spread {
         /// Nodes that hold each shard [default: 3, or as before if leaders are spread]
@@ -69,7 +69,7 @@ pub enum LeadersAction {
 }
 
 impl ShardAction {
-    pub fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
+    pub(crate) fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
         match self {
             Self::Leaders(LeadersAction::Spread { replicas, yes, wait, at }) => {
                 let server = at.server()?;
@@ -97,7 +97,7 @@ impl ShardAction {
 }
 
 #[derive(Subcommand)]
-pub enum ArchiveAction {
+pub(crate) enum ArchiveAction {
     /// Show the restorable ranges, their gaps, and the marks
     List(Location),
     /// Like list, plus the base backups and the latest restore point
@@ -133,7 +133,7 @@ pub enum ArchiveAction {
 }
 
 impl ArchiveAction {
-    pub fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
+    pub(crate) fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
         match self {
             Self::List(location) => archive::list(&location.open()?.1, out),
             Self::Describe(location) => archive::describe(&location.open()?.1, out),

@@ -16,7 +16,6 @@ use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::shared::SharedBytes;
 use indicatif::{ProgressBar, ProgressStyle};
-use storage::archive::random_hasher;
 
 use crate::ctl::memory::Space;
 use crate::ctl::parallel;
@@ -27,7 +26,7 @@ const REQUESTS_MAX: usize = 16;
 const REQUEST_BYTES: usize = 3 * OBJECT_BYTES;
 const ATTEMPTS: u32 = 5;
 
-pub struct Fetcher {
+pub(crate) struct Fetcher {
     pub store: Arc<dyn ObjectStore>,
     /// Caches downloads for a retry.
     pub cache: Option<Arc<dyn ObjectStore>>,
@@ -35,11 +34,7 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    pub fn restore(&self, plan: &Plan) -> Result<Vec<Box<Shard>>> {
-        self.restore_with(plan, &random_hasher())
-    }
-
-    pub fn restore_with(&self, plan: &Plan, hasher: &Hasher64) -> Result<Vec<Box<Shard>>> {
+    pub(crate) fn restore_with(&self, plan: &Plan, hasher: &Hasher64) -> Result<Vec<Box<Shard>>> {
         self.restore_within(&Space::default(), plan, hasher)
     }
 
@@ -72,7 +67,7 @@ impl Fetcher {
     }
 
     /// Passes the verified bodies to `on_batch` in order, in batches.
-    pub fn read(
+    pub(crate) fn read(
         &self,
         activity: &'static str,
         names: impl Iterator<Item = String>,

@@ -78,7 +78,7 @@ impl Location {
     }
 
     /// Like `open`, and also returns the keys of an encrypted archive.
-    pub fn open_with_keys(&self) -> Result<Opened> {
+    pub(crate) fn open_with_keys(&self) -> Result<Opened> {
         let (store, archive) = (self.store.open(&self.archive)?, &self.archive);
         let needed = ArchiveKeys::needed_by(&*store).map_err(Error::msg)?;
         let keys = match (needed, Wrapper::of(&self.key.settings()?)) {

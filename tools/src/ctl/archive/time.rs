@@ -13,7 +13,7 @@ pub fn parse(text: &str) -> Result<i64> {
     parse_in(text.trim(), &TimeZone::system()).map(Timestamp::as_millisecond)
 }
 
-pub fn utc(ms: i64) -> String {
+pub(crate) fn utc(ms: i64) -> String {
     Timestamp::from_millisecond(ms).unwrap_or_default().strftime("%F %T%.3fZ").to_string()
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 use super::operation::text;
 
 /// `None` if the bytes are invalid.
-pub fn edits(mut bytes: &[u8]) -> Option<Vec<Json>> {
+pub(super) fn edits(mut bytes: &[u8]) -> Option<Vec<Json>> {
     json::check_edits(bytes).ok()?;
     let rest = &mut bytes;
     let mut path = Vec::new();
@@ -35,7 +35,7 @@ pub fn edits(mut bytes: &[u8]) -> Option<Vec<Json>> {
 }
 
 /// A document stays text, which preserves its numbers and the order of its members.
-pub fn print(value: Value<'_>) -> Json {
+pub(super) fn print(value: Value<'_>) -> Json {
     let mut printed = Vec::new();
     value.print(&mut printed);
     text(&printed)

@@ -23,7 +23,7 @@ const NAMES: &str = "del set append setrange expire persist put rename flushdb s
     user library index alias synonyms dictionary";
 
 /// The names of all operations.
-pub fn names() -> Vec<&'static str> {
+pub(super) fn names() -> Vec<&'static str> {
     NAMES.split(' ').chain(TYPES.iter().map(|kind| kind.label())).collect()
 }
 
@@ -31,7 +31,7 @@ type Operation = (&'static str, Json);
 
 /// None for internal effects, and one for each sample of a batch. `slots` are the first and last
 /// of the effect's shard.
-pub fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Vec<Operation>> {
+pub(crate) fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Vec<Operation>> {
     match batch_of(effect) {
         Some(samples) => Ok(samples.into_iter().map(|it| ("timeseries", sample(it))).collect()),
         None => single(effect, slots).map(Vec::from_iter),
@@ -39,7 +39,7 @@ pub fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Vec<Operation
 }
 
 /// The number of ordinals that an effect takes in its entry.
-pub fn place_count(effect: &Effect<'_>) -> usize {
+pub(crate) fn place_count(effect: &Effect<'_>) -> usize {
     batch_of(effect).map_or(1, |samples| samples.len())
 }
 
@@ -140,7 +140,7 @@ fn series_edit(edit: &[u8]) -> Result<Json> {
     })
 }
 
-pub fn text(bytes: &[u8]) -> Json {
+pub(super) fn text(bytes: &[u8]) -> Json {
     str::from_utf8(bytes).map_or_else(|_| binary(bytes), Json::from)
 }
 

@@ -15,7 +15,7 @@ use super::source::Source;
 /// Far above the size of a position.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-pub struct PositionFile {
+pub(super) struct PositionFile {
     path: PathBuf,
     saved: Option<Point>,
     _lock: File,
@@ -37,7 +37,7 @@ impl Position {
 }
 
 impl PositionFile {
-    pub fn lock(path: &Path) -> Result<PositionFile> {
+    pub(super) fn lock(path: &Path) -> Result<PositionFile> {
         // Renaming over a symbolic link would leave its target outdated.
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
         let lock = File::create(with_suffix(&path, ".lock"))
@@ -48,7 +48,7 @@ impl PositionFile {
     }
 
     /// `None` if the file does not exist.
-    pub fn load(&self, source: &Source, catalogue: &Catalogue) -> Result<Option<Cut>> {
+    pub(super) fn load(&self, source: &Source, catalogue: &Catalogue) -> Result<Option<Cut>> {
         let (path, mut bytes) = (self.path.display(), Vec::new());
         match File::open(&self.path).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
         {
@@ -66,7 +66,7 @@ impl PositionFile {
         cuts.find(|cut| Position::new(source, cut.point) == position).context(foreign).map(Some)
     }
 
-    pub fn save(&mut self, source: &Source, point: Point) -> Result<()> {
+    pub(super) fn save(&mut self, source: &Source, point: Point) -> Result<()> {
         if self.saved == Some(point) {
             return Ok(());
         }

@@ -21,11 +21,11 @@ use engine::system::{SYSTEM_SHARD, Section};
 use crate::ctl::archive::time::utc;
 
 /// The interval between polls for the next log object.
-pub const POLL: Duration = Duration::from_millis(200);
-pub const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const POLL: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
-pub struct Source {
+pub(crate) struct Source {
     pub store: Arc<dyn ObjectStore>,
     /// The id of the data.
     pub data_id: String,
@@ -34,7 +34,7 @@ pub struct Source {
     pub ignores_seal: bool,
 }
 
-pub struct Tail {
+pub(crate) struct Tail {
     source: Source,
     reader: Reader,
     /// The last cut whose entries were all read.
@@ -44,23 +44,23 @@ pub struct Tail {
     checked_object: Option<u64>,
 }
 
-pub enum Next {
+pub(crate) enum Next {
     Cut(Cut),
     Idle,
     /// The tail is at the seal's cut, or beyond it.
     Sealed(Seal),
 }
 
-pub fn is_gap(error: &anyhow::Error) -> bool {
+pub(crate) fn is_gap(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(Error::Gap(_)))
 }
 
 /// Whether a reader has stopped at a split.
-pub fn is_split(error: &anyhow::Error) -> bool {
+pub(crate) fn is_split(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(Error::Gap(why)) if why.contains(WERE_SPLIT))
 }
 
-pub fn describe_seal(seal: Seal) -> String {
+pub(crate) fn describe_seal(seal: Seal) -> String {
     format!(
         "the archive is sealed: a standby took over at {} (cut {}), and lacks all later writes",
         utc(seal.time_ms),
@@ -70,7 +70,7 @@ pub fn describe_seal(seal: Seal) -> String {
 
 /// The archive of the database that has replaced this one, after an entry. `before` is the same
 /// before the entry. A database that was created as a standby has replaced nobody.
-pub fn successor_after(entry: &Entry, before: Option<String>) -> Result<Option<String>> {
+pub(crate) fn successor_after(entry: &Entry, before: Option<String>) -> Result<Option<String>> {
     if entry.shard != SYSTEM_SHARD {
         return Ok(before);
     }
@@ -88,7 +88,7 @@ pub fn successor_after(entry: &Entry, before: Option<String>) -> Result<Option<S
     })
 }
 
-pub fn describe_ranges(catalogue: &Catalogue) -> String {
+pub(crate) fn describe_ranges(catalogue: &Catalogue) -> String {
     let ranges = catalogue.restorable().into_iter();
     let ranges = ranges.map(|it| format!("{} .. {}", utc(it.first.time_ms), utc(it.last.time_ms)));
     let ranges = ranges.reduce(|all, next| all + ", " + &next);
@@ -96,7 +96,7 @@ pub fn describe_ranges(catalogue: &Catalogue) -> String {
 }
 
 impl Source {
-    pub fn request<T, E: Into<Error>>(
+    pub(crate) fn request<T, E: Into<Error>>(
         &self,
         mut call: impl FnMut(&dyn ObjectStore) -> Result<T, E>,
     ) -> Result<T> {
@@ -122,14 +122,14 @@ impl Source {
         }
     }
 
-    pub fn catalogue(&self) -> Result<Catalogue> {
+    pub(crate) fn catalogue(&self) -> Result<Catalogue> {
         self.request(|store| {
             let matching = Catalogue::fetch(store)?.filter(|it| it.cluster == self.data_id);
             matching.ok_or(String::from("the archive is empty, or belongs to other data"))
         })
     }
 
-    pub fn plan(&self, catalogue: &Catalogue, target: &Target) -> Result<Plan> {
+    pub(crate) fn plan(&self, catalogue: &Catalogue, target: &Target) -> Result<Plan> {
         let plan = self.request(|store| Plan::find(store, catalogue, target));
         let oldest_ms = catalogue.restorable().first().map_or(0, |range| range.first.time_ms);
         let plan = plan.map_err(|error| self.explain_gap(error, oldest_ms))?;
@@ -144,7 +144,7 @@ impl Source {
         })
     }
 
-    pub fn tail(&self, catalogue: &Catalogue, after: &Cut) -> Result<Tail> {
+    pub(crate) fn tail(&self, catalogue: &Catalogue, after: &Cut) -> Result<Tail> {
         let cursor = self.request(|store| Cursor::after(store, catalogue, after));
         let cursor = cursor.map_err(|error| self.explain_gap(error, after.point.time_ms))?;
         let reader = Reader::new(&self.data_id, cursor, after.indexes.clone());
@@ -153,7 +153,7 @@ impl Source {
     }
 
     /// Adds the times to a gap.
-    pub fn explain_gap(&self, error: anyhow::Error, after_ms: i64) -> anyhow::Error {
+    pub(crate) fn explain_gap(&self, error: anyhow::Error, after_ms: i64) -> anyhow::Error {
         if !is_gap(&error) {
             return error;
         }
@@ -165,7 +165,7 @@ impl Source {
 
 impl Tail {
     /// Returns the same cut until it is read.
-    pub fn peek(&mut self) -> Result<Next> {
+    pub(crate) fn peek(&mut self) -> Result<Next> {
         let cut = self.source.request(|store| self.reader.next_cut(store).map(|it| it.cloned()));
         let object = cut.as_ref().ok().and_then(|cut| Some(cut.as_ref()?.point.object));
         if !self.source.ignores_seal && (object.is_none() || object != self.checked_object) {
@@ -180,7 +180,7 @@ impl Tail {
     }
 
     /// Like [`Tail::peek`], for a caller that keeps no state by shard. Goes on after a split.
-    pub fn peek_across_splits(&mut self) -> Result<Next> {
+    pub(crate) fn peek_across_splits(&mut self) -> Result<Next> {
         let error = match self.peek() {
             Err(error) if is_split(&error) => error,
             other => return other,
@@ -204,7 +204,7 @@ impl Tail {
 
     /// Reads on from `cut`, since a switch may have been undone or reversed. Returns the successor
     /// at the end of the archive.
-    pub fn confirm_successor(
+    pub(crate) fn confirm_successor(
         &self,
         cut: &Cut,
         mut successor: Option<String>,
@@ -225,7 +225,11 @@ impl Tail {
     }
 
     /// Visits the entries of the cut that [`Tail::peek`] returned.
-    pub fn read(&mut self, cut: &Cut, mut visit: impl FnMut(&Entry) -> Result<()>) -> Result<()> {
+    pub(crate) fn read(
+        &mut self,
+        cut: &Cut,
+        mut visit: impl FnMut(&Entry) -> Result<()>,
+    ) -> Result<()> {
         while let Some(entries) = (self.source.request(|store| self.reader.next_entries(store)))
             .map_err(|error| self.source.explain_gap(error, self.point.time_ms))?
         {

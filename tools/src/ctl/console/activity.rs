@@ -22,13 +22,13 @@ const SCAN_TIME_MAX: Duration = Duration::from_millis(300);
 
 /// Rows from several nodes, and the errors of the others.
 #[derive(Serialize)]
-pub struct Table<T> {
+pub(super) struct Table<T> {
     rows: Vec<T>,
     errors: BTreeSet<String>,
 }
 
 #[derive(Serialize)]
-pub struct SlowCommand {
+pub(super) struct SlowCommand {
     node: u64,
     unix_s: i64,
     duration_us: i64,
@@ -38,7 +38,7 @@ pub struct SlowCommand {
 }
 
 #[derive(Serialize)]
-pub struct HotKey {
+pub(super) struct HotKey {
     node: u64,
     key: String,
     cpu_us: Option<i64>,
@@ -54,7 +54,7 @@ struct BigKey {
 }
 
 #[derive(Serialize)]
-pub struct Group {
+pub(super) struct Group {
     db: u16,
     stream: String,
     name: String,
@@ -65,7 +65,7 @@ pub struct Group {
 
 /// One pass over all keys, which advances only while its page is open.
 #[derive(Default, Serialize)]
-pub struct Scan {
+pub(super) struct Scan {
     /// Node and shard count of each leader. A change restarts the pass.
     leaders: Vec<(u64, u64)>,
     /// Node, database and cursor.
@@ -82,14 +82,14 @@ pub struct Scan {
 
 /// The latency of one stage of a node's writes, since its start or CONFIG RESETSTAT.
 #[derive(Serialize)]
-pub struct Percentiles {
+pub(super) struct Percentiles {
     node: u64,
     stage: &'static str,
     /// The median, the 99th and 99.9th percentiles, and the maximum.
     microseconds: [Option<u64>; 4],
 }
 
-pub fn percentiles(nodes: &Nodes) -> Vec<Percentiles> {
+pub(crate) fn percentiles(nodes: &Nodes) -> Vec<Percentiles> {
     let writers = nodes.leaders().filter(|(_, info)| info.number("stage_batches").unwrap_or(0) > 0);
     let rows = writers.flat_map(|(node, info)| {
         STAGES.map(|stage| {
@@ -100,7 +100,7 @@ pub fn percentiles(nodes: &Nodes) -> Vec<Percentiles> {
     rows.collect()
 }
 
-pub fn slow_commands(nodes: &mut Nodes) -> Table<SlowCommand> {
+pub(crate) fn slow_commands(nodes: &mut Nodes) -> Table<SlowCommand> {
     let all = nodes.infos().map(|(node, _)| node).collect();
     let fetch = |node| {
         let entries = nodes.query(node, &["SLOWLOG", "GET", "128"])?.items()?;
@@ -125,7 +125,7 @@ fn slow_command(node: u64, entry: Value) -> Result<SlowCommand> {
     })
 }
 
-pub fn hot_keys(nodes: &mut Nodes) -> Table<HotKey> {
+pub(crate) fn hot_keys(nodes: &mut Nodes) -> Table<HotKey> {
     let leaders = nodes.leaders().map(|(node, _)| node).collect();
     let fetch = |node| {
         let report = nodes.query(node, &["HOTKEYS", "GET"])?.items().unwrap_or_default().pop();
@@ -164,7 +164,7 @@ impl<T> Table<T> {
 }
 
 impl Scan {
-    pub fn advance(&mut self, nodes: &mut Nodes) {
+    pub(super) fn advance(&mut self, nodes: &mut Nodes) {
         let leaders =
             nodes.leaders().map(|(node, it)| (node, it.number("quoring_shards_led").unwrap_or(0)));
         let leaders: Vec<_> = leaders.collect();
@@ -188,7 +188,7 @@ impl Scan {
     }
 
     /// The current state of the groups of the streams found so far.
-    pub fn groups(&self, nodes: &mut Nodes) -> Table<Group> {
+    pub(super) fn groups(&self, nodes: &mut Nodes) -> Table<Group> {
         let fetch = |(&(node, db), keys): (&(u64, u16), &BTreeSet<Vec<u8>>)| {
             let mut rows = Vec::new();
             for (key, reply) in

@@ -14,7 +14,7 @@ const EXPORT: &str = "export backup.rdb --format redis-8.8";
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub(crate) enum Level {
     Bad,
     Warn,
     Note,
@@ -25,10 +25,10 @@ pub enum Level {
 use super::nodes::is_denied;
 use Level::{Bad, Good, Note, Warn};
 
-pub const UNFINISHED_UPGRADE: &str = "An upgrade is unfinished";
+pub(crate) const UNFINISHED_UPGRADE: &str = "An upgrade is unfinished";
 
 #[derive(Default, Serialize)]
-pub struct Health {
+pub(crate) struct Health {
     level: Level,
     pub title: &'static str,
     /// `status` exits with 1: a node or the database has a failure. An absent minority is none.
@@ -56,7 +56,7 @@ struct Archive {
 }
 
 #[derive(Serialize)]
-pub struct Finding {
+pub(crate) struct Finding {
     pub level: Level,
     pub title: String,
     pub detail: String,
@@ -64,7 +64,7 @@ pub struct Finding {
 }
 
 impl Health {
-    pub fn of(snapshot: &Snapshot, nodes: &Nodes) -> Health {
+    pub(crate) fn of(snapshot: &Snapshot, nodes: &Nodes) -> Health {
         let (spare_nodes, survives_zone) = tolerance(snapshot);
         let mut health = Health { spare_nodes, survives_zone, ..Health::default() };
         let tls = if nodes.seed.tls.is_some() { " --tls" } else { "" };
@@ -111,13 +111,13 @@ impl Health {
     }
 
     /// Adds a difference between the kit and the cluster, which the console cannot see.
-    pub fn add_kit_fault(&mut self, detail: &str) {
+    pub(crate) fn add_kit_fault(&mut self, detail: &str) {
         self.add(Warn, "The kit does not match the cluster", detail, "apply --dry-run", "");
         self.fail();
     }
 
     /// Records a failure that only `status` can see, so that the title agrees with its exit code.
-    pub fn fail(&mut self) {
+    pub(crate) fn fail(&mut self) {
         self.has_failure = true;
         if self.level > Warn {
             self.level = Warn;

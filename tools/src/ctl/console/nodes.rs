@@ -15,7 +15,7 @@ use crate::ctl::status::Info;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const TOO_MANY_CLIENTS: &str = "ERR max number of clients";
 
-pub struct Nodes {
+pub(crate) struct Nodes {
     pub seed: Server,
     cluster: String,
     pub peers: BTreeMap<u64, Peer>,
@@ -26,7 +26,7 @@ pub struct Nodes {
 }
 
 #[derive(Default)]
-pub struct Peer {
+pub(crate) struct Peer {
     pub server: Option<Server>,
     link: Option<Link>,
     pub info: Option<Info>,
@@ -36,7 +36,7 @@ pub struct Peer {
 
 impl Nodes {
     /// Logs in at the first node that answers.
-    pub fn open(seed: Server, fallbacks: &[String]) -> Result<Nodes> {
+    pub(crate) fn open(seed: Server, fallbacks: &[String]) -> Result<Nodes> {
         let mut result = Nodes::open_at(seed.clone());
         for server in fallbacks.iter().filter_map(|address| seed.at(address)) {
             if result.as_ref().is_err_and(|error| !is_denied(&error.root_cause().to_string())) {
@@ -63,7 +63,7 @@ impl Nodes {
     }
 
     /// Returns false if the login is no longer valid.
-    pub fn refresh(&mut self, addresses: &Addresses) -> bool {
+    pub(crate) fn refresh(&mut self, addresses: &Addresses) -> bool {
         self.poll(|_| true);
         let mut ranked: Vec<_> =
             self.infos().map(|(node, info)| (rank(node, info), node)).collect();
@@ -81,33 +81,33 @@ impl Nodes {
         !self.peers.values().any(|peer| is_denied(&peer.error))
     }
 
-    pub fn addresses(&self) -> Vec<String> {
+    pub(crate) fn addresses(&self) -> Vec<String> {
         self.peers.values().filter_map(|peer| peer.server.as_ref().map(Server::address)).collect()
     }
 
     /// The nodes that have answered.
-    pub fn infos(&self) -> impl Iterator<Item = (u64, &Info)> {
+    pub(crate) fn infos(&self) -> impl Iterator<Item = (u64, &Info)> {
         self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.info.as_ref()?)))
     }
 
     /// The nodes that execute clients' commands.
-    pub fn leaders(&self) -> impl Iterator<Item = (u64, &Info)> {
+    pub(crate) fn leaders(&self) -> impl Iterator<Item = (u64, &Info)> {
         self.infos().filter(|(_, info)| info.number("quoring_shards_led").ok() != Some(0))
     }
 
-    pub fn source_info(&self) -> Option<&Info> {
+    pub(crate) fn source_info(&self) -> Option<&Info> {
         self.peers.get(&self.source?)?.info.as_ref()
     }
 
-    pub fn query_source(&mut self, args: &[&str]) -> Result<String> {
+    pub(crate) fn query_source(&mut self, args: &[&str]) -> Result<String> {
         self.query(self.source.context("No node answers.")?, args)?.text()
     }
 
-    pub fn query(&mut self, node: u64, args: &[impl AsRef<[u8]>]) -> Result<Value> {
+    pub(crate) fn query(&mut self, node: u64, args: &[impl AsRef<[u8]>]) -> Result<Value> {
         self.peer(node)?.query(args)
     }
 
-    pub fn peer(&mut self, node: u64) -> Result<&mut Peer> {
+    pub(crate) fn peer(&mut self, node: u64) -> Result<&mut Peer> {
         self.peers.get_mut(&node).context("the node was removed")
     }
 
@@ -142,12 +142,12 @@ impl Nodes {
 }
 
 impl Peer {
-    pub fn disconnect(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         self.link = None;
     }
 
     /// Sends `count` encoded commands at once. Error replies are values.
-    pub fn pipeline(&mut self, commands: &[u8], count: usize) -> Result<Vec<Value>> {
+    pub(crate) fn pipeline(&mut self, commands: &[u8], count: usize) -> Result<Vec<Value>> {
         let exchange = |link: &mut Link| -> Result<Vec<Value>> {
             link.write(commands)?;
             (0..count).map(|_| link.read()).collect()
@@ -197,7 +197,7 @@ impl Peer {
 }
 
 /// A part of an INFO field of the form `a=1,b=2`.
-pub fn subfield<'a>(info: &'a Info, field: &str, name: &str) -> Option<&'a str> {
+pub(crate) fn subfield<'a>(info: &'a Info, field: &str, name: &str) -> Option<&'a str> {
     info.text(field).ok()?.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
@@ -207,6 +207,6 @@ fn rank(node: u64, info: &Info) -> (bool, bool, usize) {
     (leader == node, leader != 0, links.filter(|link| *link == "up").count())
 }
 
-pub fn is_denied(error: &str) -> bool {
+pub(crate) fn is_denied(error: &str) -> bool {
     ["WRONGPASS", "NOPERM", "NOAUTH"].iter().any(|code| error.starts_with(code))
 }

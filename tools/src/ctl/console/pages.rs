@@ -15,11 +15,11 @@ use crate::ctl::client::Server;
 use crate::ctl::{events, status};
 
 /// In the order of the menu.
-pub const PAGES: [&str; 8] =
+pub(crate) const PAGES: [&str; 8] =
     ["overview", "nodes", "shards", "metrics", "commands", "keys", "backups", "events"];
 
 /// Path, media type and content.
-pub const ASSETS: [(&str, &str, &str); 3] = [
+pub(crate) const ASSETS: [(&str, &str, &str); 3] = [
     ("console.css", "text/css", include_str!("web/console.css")),
     ("console.js", "text/javascript", include_str!("web/console.js")),
     ("logo.svg", "image/svg+xml", include_str!("web/logo.svg")),
@@ -40,17 +40,17 @@ const TEMPLATES: [(&str, &str); 11] = [
     ("events.html", include_str!("web/events.html")),
 ];
 
-pub struct Pages(Environment<'static>);
+pub(super) struct Pages(Environment<'static>);
 
 /// The state of one login.
-pub struct Session {
+pub(super) struct Session {
     pub nodes: Nodes,
     history: History,
     scan: Scan,
 }
 
 impl Session {
-    pub fn open(seed: Server, fallbacks: &[String]) -> Result<Session> {
+    pub(super) fn open(seed: Server, fallbacks: &[String]) -> Result<Session> {
         Ok(Session {
             nodes: Nodes::open(seed, fallbacks)?,
             history: History::default(),
@@ -60,7 +60,7 @@ impl Session {
 }
 
 impl Pages {
-    pub fn new() -> Result<Pages> {
+    pub(super) fn new() -> Result<Pages> {
         let mut templates = Environment::new();
         templates.set_undefined_behavior(UndefinedBehavior::Strict);
         // Debug output would quote a template's data in errors.
@@ -78,11 +78,11 @@ impl Pages {
         Ok(Pages(templates))
     }
 
-    pub fn login(&self, error: &str) -> Result<String> {
+    pub(super) fn login(&self, error: &str) -> Result<String> {
         Ok(self.0.get_template("login.html")?.render(Serde(json!({ "error": error })))?)
     }
 
-    pub fn render(&self, page: &str, query: &str, session: &mut Session) -> Result<String> {
+    pub(crate) fn render(&self, page: &str, query: &str, session: &mut Session) -> Result<String> {
         let (Session { nodes, history, scan }, now_ms) = (session, time::now_ms());
         history.record(now_ms, nodes);
         let cluster = Snapshot::take(nodes);

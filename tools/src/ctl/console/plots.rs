@@ -12,7 +12,7 @@ const WINDOW_MS_MIN: i64 = 10_000;
 const PERIOD_MS_MIN: i64 = 500;
 /// A line is interrupted where no page was open for this long.
 const GAP_MS: i64 = 15_000;
-pub const STAGES: [&str; 5] = ["queue", "run", "log", "quorum", "send"];
+pub(super) const STAGES: [&str; 5] = ["queue", "run", "log", "quorum", "send"];
 
 #[derive(Clone, Copy)]
 enum Unit {
@@ -47,13 +47,13 @@ const PLOTS: [(&str, Unit, Source); 7] = [
 type Sample = [BTreeMap<u64, f64>; PLOTS.len()];
 
 #[derive(Default)]
-pub struct History {
+pub(super) struct History {
     samples: VecDeque<(i64, Sample)>,
     previous: BTreeMap<u64, Info>,
 }
 
 #[derive(Serialize)]
-pub struct Plot {
+pub(super) struct Plot {
     title: &'static str,
     /// Labels of the top and the middle of the axis.
     scale: [String; 2],
@@ -71,7 +71,7 @@ struct Line {
 }
 
 impl History {
-    pub fn record(&mut self, now_ms: i64, nodes: &Nodes) {
+    pub(super) fn record(&mut self, now_ms: i64, nodes: &Nodes) {
         if self.samples.back().is_some_and(|(at, _)| (0..PERIOD_MS_MIN).contains(&(now_ms - at))) {
             return;
         }
@@ -81,7 +81,7 @@ impl History {
         self.previous = nodes.infos().map(|(node, info)| (node, info.clone())).collect();
     }
 
-    pub fn plots(&self) -> Vec<Plot> {
+    pub(crate) fn plots(&self) -> Vec<Plot> {
         (0..PLOTS.len()).map(|index| self.plot(index)).collect()
     }
 
@@ -164,7 +164,7 @@ impl Unit {
     }
 }
 
-pub fn microseconds(value: f64) -> String {
+pub(crate) fn microseconds(value: f64) -> String {
     match value {
         ..1e3 => format!("{value:.0} µs"),
         1e3..1e6 => format!("{:.1} ms", value / 1e3),
@@ -172,7 +172,7 @@ pub fn microseconds(value: f64) -> String {
     }
 }
 
-pub fn thousands(count: u64) -> String {
+pub(crate) fn thousands(count: u64) -> String {
     if count < 1000 {
         count.to_string()
     } else {

@@ -23,7 +23,7 @@ const AGE_MAX: Duration = Duration::from_secs(12 * 3600);
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-pub struct Site {
+pub(super) struct Site {
     /// Its credentials are never used.
     seed: Server,
     addresses: Addresses,
@@ -40,13 +40,13 @@ struct Login {
     session: Arc<Mutex<Session>>,
 }
 
-pub fn random_token() -> Result<String> {
+pub(crate) fn random_token() -> Result<String> {
     let bytes: [u8; 32] = runtime::secrets::random_bytes().map_err(Error::msg)?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 impl Site {
-    pub fn new(
+    pub(super) fn new(
         seed: Server,
         addresses: Addresses,
         listen: SocketAddr,
@@ -63,14 +63,14 @@ impl Site {
         })
     }
 
-    pub fn respond(&self, request: &Parts, body: &[u8]) -> Result<Response<String>> {
+    pub(crate) fn respond(&self, request: &Parts, body: &[u8]) -> Result<Response<String>> {
         match self.rejection_reason(request) {
             Some(why) => text(403, why),
             None => self.route(request, body).or_else(|error| text(500, &format!("{error:#}"))),
         }
     }
 
-    pub fn expire_sessions(&self) {
+    pub(crate) fn expire_sessions(&self) {
         lock(&self.logins)
             .retain(|_, it| it.used.elapsed() < IDLE_MAX && it.began.elapsed() < AGE_MAX);
     }

@@ -11,10 +11,10 @@ use crate::ctl::client::Server;
 use crate::ctl::shards::placement::{Shard, field, number};
 use crate::ctl::status::{Info, tiers};
 
-pub const UNKNOWN_ADDRESS: &str = "unknown address";
+pub(crate) const UNKNOWN_ADDRESS: &str = "unknown address";
 
 #[derive(Default, Serialize)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     /// The client address of the node whose view this is.
     pub at: String,
     pub is_cluster: bool,
@@ -28,7 +28,7 @@ pub struct Snapshot {
 }
 
 #[derive(Default, Serialize)]
-pub struct NodeView {
+pub(crate) struct NodeView {
     pub id: u64,
     pub name: String,
     pub zone: String,
@@ -49,7 +49,7 @@ pub struct NodeView {
 }
 
 #[derive(Serialize)]
-pub struct NodeStats {
+pub(crate) struct NodeStats {
     pub version: String,
     pub uptime_s: u64,
     pub clients: u64,
@@ -60,7 +60,7 @@ pub struct NodeStats {
 }
 
 #[derive(Default, Serialize)]
-pub struct ShardView {
+pub(crate) struct ShardView {
     pub id: u16,
     pub slots: String,
     pub leader: Option<u64>,
@@ -75,7 +75,7 @@ pub struct ShardView {
 }
 
 impl Snapshot {
-    pub fn take(nodes: &mut Nodes) -> Snapshot {
+    pub(crate) fn take(nodes: &mut Nodes) -> Snapshot {
         let is_spread = nodes.source_info().is_some_and(Info::is_spread);
         let source = nodes.source.and_then(|node| nodes.peers.get(&node)?.server.as_ref());
         let mut snapshot = Snapshot {
@@ -195,7 +195,7 @@ impl ShardView {
     }
 
     /// How many more voters may fail after those that are `lost`. `None`: no majority is left.
-    pub fn spare_voters(&self, lost: impl Fn(u64) -> bool) -> Option<usize> {
+    pub(crate) fn spare_voters(&self, lost: impl Fn(u64) -> bool) -> Option<usize> {
         let remaining = self.voters.iter().filter(|id| !self.missing.contains(id) && !lost(**id));
         remaining.count().checked_sub(self.voters.len() / 2 + 1)
     }

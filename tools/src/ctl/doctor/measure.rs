@@ -12,14 +12,14 @@ use replication::log::limits::BLOCK_BYTES;
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::{ReadWriteFlags, pwritev2};
 
-pub const WRITERS: usize = 16;
+pub(crate) const WRITERS: usize = 16;
 const FILE_BYTES: usize = 1 << 20;
 /// A server on the same volume must not run out of space.
 const FREE_BYTES_MIN: u64 = 3 * (WRITERS * FILE_BYTES) as u64;
 const PHASE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
-pub struct Speed {
+pub(super) struct Speed {
     pub is_direct: bool,
     pub median_us: u64,
     pub p99_us: u64,
@@ -28,7 +28,7 @@ pub struct Speed {
 }
 
 impl Speed {
-    pub fn measure(directory: &Path) -> Result<Speed> {
+    pub(crate) fn measure(directory: &Path) -> Result<Speed> {
         let files = (0..WRITERS).map(|_| tempfile::tempfile_in(directory));
         let files = files.collect::<Result<Vec<File>, _>>()?;
         let volume = rustix::fs::statvfs(directory)?;

@@ -9,7 +9,7 @@ use runtime::topology::Topology;
 use rustix::fs::{major, minor};
 
 #[derive(Default)]
-pub struct System {
+pub(super) struct System {
     pub file_system: String,
     pub is_lazytime: bool,
     pub has_volatile_cache: bool,
@@ -19,7 +19,7 @@ pub struct System {
 }
 
 impl System {
-    pub fn read(directory: &Path, topology: &Topology) -> Result<System> {
+    pub(super) fn read(directory: &Path, topology: &Topology) -> Result<System> {
         let metadata = directory.metadata()?;
         ensure!(metadata.is_dir(), "it is not a directory");
         let (file_system, options) = mount_of(directory).unwrap_or(("unknown".into(), "".into()));

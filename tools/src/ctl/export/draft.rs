@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, open};
 use tempfile::{Builder, TempPath};
 
-pub struct Draft {
+pub(super) struct Draft {
     pub file: File,
     name: Option<TempPath>,
 }
 
 impl Draft {
-    pub fn create(folder: &Path) -> Result<Draft> {
+    pub(super) fn create(folder: &Path) -> Result<Draft> {
         let unnamed = open(folder, OFlags::TMPFILE | OFlags::WRONLY, Mode::RUSR | Mode::WUSR);
         if let Some(file) = unnamed.ok().map(File::from).filter(|file| proc_fd_path(file).exists())
         {
@@ -26,7 +26,7 @@ impl Draft {
     }
 
     /// Replaces `path` atomically. Only a rename can do that, so the file first needs another name.
-    pub fn persist(self, folder: &Path, path: &Path) -> Result<()> {
+    pub(super) fn persist(self, folder: &Path, path: &Path) -> Result<()> {
         let source = proc_fd_path(&self.file);
         let link = |name: &Path| Ok(linkat(CWD, &source, CWD, name, AtFlags::SYMLINK_FOLLOW)?);
         let name = match self.name {

@@ -8,11 +8,11 @@ const NO_LEADER: &str = "an export needs a leader, and none answers. Without a m
                          from a copy of a node's directory (quoring-ctl detach)";
 const NO_EXPORT: &str = "the server, or its leader, runs a binary without exports: upgrade it";
 
-pub struct Session(Link);
+pub(super) struct Session(Link);
 
 /// An error reply.
 #[derive(Debug)]
-pub struct Refusal(pub String);
+pub(super) struct Refusal(pub String);
 
 impl std::fmt::Display for Refusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -28,7 +28,7 @@ impl std::fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 impl Session {
-    pub fn open(server: &Server) -> Result<Session> {
+    pub(super) fn open(server: &Server) -> Result<Session> {
         let mut session = Session(Link::connect(server, TRANSFER_TIMEOUT)?);
         if let Some(login) = server.login() {
             session.send(&login)?;
@@ -37,11 +37,11 @@ impl Session {
         Ok(session)
     }
 
-    pub fn send(&mut self, words: &[&str]) -> Result<()> {
+    pub(super) fn send(&mut self, words: &[&str]) -> Result<()> {
         self.0.send(words).context("sending to the server")
     }
 
-    pub fn read(&mut self) -> Result<Vec<Vec<u8>>> {
+    pub(super) fn read(&mut self) -> Result<Vec<Vec<u8>>> {
         self.reply()?.items()?.into_iter().map(Value::bytes).collect()
     }
 

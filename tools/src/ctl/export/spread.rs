@@ -19,7 +19,7 @@ const LEADER_WAIT: Duration = Duration::from_secs(30);
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// Exports the shards that are still missing, each from its leader.
-pub fn export_remaining(server: &Server, output: &mut Output<'_>) -> Result<()> {
+pub(crate) fn export_remaining(server: &Server, output: &mut Output<'_>) -> Result<()> {
     let cluster = data_id(server)?;
     let mut last_progress = Instant::now();
     while let Some(shard) = output.is_done.iter().position(|is_done| !is_done) {

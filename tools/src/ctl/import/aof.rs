@@ -22,7 +22,7 @@ use crate::ctl::masters::require_together;
 
 const WORK: &str = "import of an AOF";
 
-pub fn is_aof(path: &Path) -> bool {
+pub(crate) fn is_aof(path: &Path) -> bool {
     let mut first = [0];
     path.is_dir()
         || path.extension().is_some_and(|extension| extension == "aof" || extension == "manifest")
@@ -32,7 +32,7 @@ pub fn is_aof(path: &Path) -> bool {
 }
 
 /// Returns false if the files are refused; then nothing was sent.
-pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+pub(super) fn import(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     ensure!(
         !(options.replace || options.resume || options.destination.dir.is_some()),
         "the commands of an AOF need a running, empty server: no --replace, --resume or --dir"

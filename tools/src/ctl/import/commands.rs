@@ -24,7 +24,7 @@ const RESTORE_BYTES_MAX: usize = 512 * 1024;
 const FRAME_BYTES: usize = 1 + 2 + 8;
 
 /// The receiver of the commands.
-pub trait Outlet {
+pub(crate) trait Outlet {
     /// If true, payloads must not contain expiry times.
     const REWRITES_DEADLINES: bool;
 
@@ -39,7 +39,7 @@ pub trait Outlet {
     }
 }
 
-pub struct Key<'a> {
+pub(crate) struct Key<'a> {
     pub name: &'a [u8],
     pub expires_at_ms: Option<i64>,
     pub encoding: Encoding,
@@ -47,13 +47,13 @@ pub struct Key<'a> {
 }
 
 /// Whether a value arrived complete, judged by its length at the server.
-pub enum Arrival {
+pub(crate) enum Arrival {
     Complete,
     LengthMismatch { sent: u64, found: u64 },
 }
 
 impl Key<'_> {
-    pub fn send<O: Outlet>(&self, expanded_bytes: u64, outlet: &mut O) -> Result<Arrival> {
+    pub(crate) fn send<O: Outlet>(&self, expanded_bytes: u64, outlet: &mut O) -> Result<Arrival> {
         // For RESTORE, 0 means that the key never expires.
         let at_ms = self.expires_at_ms.map(|at_ms| at_ms.max(1).to_string());
         let at_ms = at_ms.as_deref().map(str::as_bytes);
@@ -96,7 +96,7 @@ impl Key<'_> {
 
     /// As [`Key::send`], for a server in use: the key changes atomically. A large value is built
     /// under another name of the same slot.
-    pub fn send_atomically(
+    pub(crate) fn send_atomically(
         &self,
         expanded_bytes: u64,
         replaces: bool,

@@ -22,7 +22,7 @@ use super::{FileSummary, Options};
 use crate::ctl::{destination, parallel};
 
 /// Returns false if the file is refused; then there is no directory, or an unfinished one.
-pub fn import(
+pub(super) fn import(
     options: &Options,
     source: &mut Source,
     path: &Path,

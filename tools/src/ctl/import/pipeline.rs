@@ -21,7 +21,7 @@ const IN_FLIGHT_BYTES_MAX: u64 = 16 << 20;
 const NAME_BYTES_MAX: usize = 100;
 
 /// A redirect to the leader.
-pub struct Moved {
+pub(crate) struct Moved {
     pub host: String,
     pub port: u16,
 }
@@ -32,7 +32,7 @@ enum Purpose {
     Probe,
 }
 
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     link: Link,
     batch: Vec<u8>,
     last_reply: Value,
@@ -52,7 +52,7 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn open(
+    pub(crate) fn open(
         server: &Server,
         megabytes_per_second: Option<NonZeroU32>,
         pipeline_count: u32,
@@ -79,17 +79,17 @@ impl Pipeline {
     }
 
     /// The server has acknowledged all keys before this offset.
-    pub fn done_offset(&self) -> u64 {
+    pub(crate) fn done_offset(&self) -> u64 {
         self.unanswered_offset().unwrap_or(self.key_offset)
     }
 
     /// The offset of the first key with a command that has no reply.
-    pub fn unanswered_offset(&self) -> Option<u64> {
+    pub(crate) fn unanswered_offset(&self) -> Option<u64> {
         self.in_flight.front().map(|(offset, _)| *offset)
     }
 
     /// The first key that is not acknowledged, for errors.
-    pub fn describe_key(&self) -> String {
+    pub(crate) fn describe_key(&self) -> String {
         match self.names.iter().find(|(offset, _)| *offset == self.done_offset()) {
             Some((offset, name)) => {
                 format!("the key \"{}\" at offset {offset}", name.escape_ascii())
@@ -98,7 +98,7 @@ impl Pipeline {
         }
     }
 
-    pub fn begin_key(&mut self, offset: u64, database: u64, name: &[u8]) -> Result<()> {
+    pub(crate) fn begin_key(&mut self, offset: u64, database: u64, name: &[u8]) -> Result<()> {
         self.key_offset = offset;
         let is_done = self.names.front().is_some_and(|(offset, _)| *offset < self.done_offset());
         let (_, mut buffer) = is_done.then(|| self.names.pop_front()).flatten().unwrap_or_default();
@@ -112,12 +112,12 @@ impl Pipeline {
         Ok(())
     }
 
-    pub fn send(&mut self, args: &[&[u8]]) -> Result<()> {
+    pub(crate) fn send(&mut self, args: &[&[u8]]) -> Result<()> {
         self.push(args, Purpose::Write)
     }
 
     /// Counts the key if the server has it.
-    pub fn probe(&mut self, name: &[u8]) -> Result<()> {
+    pub(crate) fn probe(&mut self, name: &[u8]) -> Result<()> {
         self.push(&[b"EXISTS", name], Purpose::Probe)
     }
 
@@ -128,7 +128,7 @@ impl Pipeline {
     }
 
     /// Sends a command, and waits for its numeric reply.
-    pub fn query_number(&mut self, args: &[&[u8]]) -> Result<u64> {
+    pub(crate) fn query_number(&mut self, args: &[&[u8]]) -> Result<u64> {
         self.send(args)?;
         self.finish()?;
         let number = std::mem::replace(&mut self.last_reply, Value::Null).number()?;
@@ -136,12 +136,12 @@ impl Pipeline {
     }
 
     /// Waits for all replies.
-    pub fn finish(&mut self) -> Result<()> {
+    pub(crate) fn finish(&mut self) -> Result<()> {
         self.flush(0)
     }
 
     /// Waits until the connection has ended. False after a timeout.
-    pub fn close(self) -> bool {
+    pub(crate) fn close(self) -> bool {
         self.link.close()
     }
 
@@ -198,7 +198,7 @@ impl Outlet for Pipeline {
     }
 }
 
-pub fn parse_redirect(reply: &str) -> Option<Moved> {
+pub(crate) fn parse_redirect(reply: &str) -> Option<Moved> {
     let (_slot, address) = reply.strip_prefix("-MOVED ")?.split_once(' ')?;
     let (host, port) = address.rsplit_once(':')?;
     Some(Moved { host: host.trim_matches(['[', ']']).into(), port: port.parse().ok()? })

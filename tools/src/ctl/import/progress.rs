@@ -15,13 +15,13 @@ const STEP_BYTES: u64 = 4 << 20;
 
 /// The value of an import's marker at the server. Progress counts only while the marker has this
 /// value: a flush removes it, and a restart changes it if a crash can lose acknowledged writes.
-pub fn marker_value(checksum: u64, info: &Info) -> Result<u64> {
+pub(crate) fn marker_value(checksum: u64, info: &Info) -> Result<u64> {
     let run = if info.text("durability").ok() == Some("sync") { "" } else { info.text("run_id")? };
     // The marker holds a signed number.
     Ok(CHECKSUM.checksum(format!("{checksum} {run}").as_bytes()) >> 1)
 }
 
-pub struct Progress {
+pub(super) struct Progress {
     path: PathBuf,
     /// The line up to the offset.
     line_prefix: String,
@@ -31,13 +31,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub fn new(path: PathBuf, checksum: u64, data_id: &str) -> Progress {
+    pub(super) fn new(path: PathBuf, checksum: u64, data_id: &str) -> Progress {
         let line_prefix = format!("{checksum:016x} {data_id} ");
         Progress { path, line_prefix, saved_offset: 0, earlier_bytes: 0 }
     }
 
     /// Fails if the path is taken by another kind of file, which the import would delete.
-    pub fn check_path(&self) -> Result<()> {
+    pub(crate) fn check_path(&self) -> Result<()> {
         let mut start = Vec::new();
         let _ = File::open(&self.path).and_then(|file| file.take(17).read_to_end(&mut start));
         let is_progress = start.len() == 17
@@ -47,7 +47,7 @@ impl Progress {
         Ok(())
     }
 
-    pub fn load(&self) -> Result<u64> {
+    pub(super) fn load(&self) -> Result<u64> {
         let text = std::fs::read_to_string(&self.path).unwrap_or_default();
         let offset = text.strip_prefix(&self.line_prefix).and_then(|rest| rest.trim().parse().ok());
         let path = self.path.display();
@@ -56,7 +56,7 @@ impl Progress {
         })
     }
 
-    pub fn advance(&mut self, offset: u64) -> Result<()> {
+    pub(super) fn advance(&mut self, offset: u64) -> Result<()> {
         if self.earlier_bytes + offset < self.saved_offset + STEP_BYTES {
             Ok(())
         } else {
@@ -64,7 +64,7 @@ impl Progress {
         }
     }
 
-    pub fn save(&mut self, offset: u64) -> Result<()> {
+    pub(super) fn save(&mut self, offset: u64) -> Result<()> {
         let offset = self.earlier_bytes + offset;
         self.saved_offset = offset;
         let mut temporary = self.path.clone().into_os_string();
@@ -76,7 +76,7 @@ impl Progress {
             .with_context(|| format!("cannot write {} (see --progress-file)", self.path.display()))
     }
 
-    pub fn remove(&self) -> Result<()> {
+    pub(super) fn remove(&self) -> Result<()> {
         std::fs::remove_file(&self.path).with_context(|| self.path.display().to_string())
     }
 }

@@ -9,7 +9,7 @@
 
 mod deadlines;
 mod omissions;
-pub mod sequence;
+pub(crate) mod sequence;
 mod target;
 
 use std::num::NonZeroU32;
@@ -42,11 +42,11 @@ const SETTLE_EVERY_RECORDS: u64 = 100_000;
 const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// Well above the longest tolerated outage of the target.
-pub const HOLD_MS_DEFAULT: u64 = 600_000;
+pub(crate) const HOLD_MS_DEFAULT: u64 = 600_000;
 
 const TIME_OPTIONS: [&str; 4] = ["EX", "PX", "EXAT", "PXAT"];
 
-pub struct Replay {
+pub(crate) struct Replay {
     target: Target,
     deadlines: Deadlines,
     /// The keys to which the target appends events. The source's keys of these names are left out.
@@ -58,7 +58,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub fn open(server: &Server, hold_ms: u64, rate: Option<NonZeroU32>) -> Result<Replay> {
+    pub(crate) fn open(server: &Server, hold_ms: u64, rate: Option<NonZeroU32>) -> Result<Replay> {
         let info = Info::parse(&client::command(server, &["INFO"])?);
         ensure!(info.text("quoring_version").is_ok(), "--at does not name a Quoring server");
         ensure!(
@@ -81,7 +81,7 @@ impl Replay {
     }
 
     /// Leaves out dictionaries, which are sent before the keys.
-    pub fn load(&mut self, entry: &Entry<'_>) -> Result<()> {
+    pub(crate) fn load(&mut self, entry: &Entry<'_>) -> Result<()> {
         match entry.record {
             Record::Key { ref name, expires_at_ms, encoding } => {
                 self.database = checked_database(entry.database)?;
@@ -129,7 +129,7 @@ impl Replay {
         Ok(refused_count)
     }
 
-    pub fn apply(&mut self, command: &Command<'_>) -> Result<()> {
+    pub(crate) fn apply(&mut self, command: &Command<'_>) -> Result<()> {
         let spec = command.spec().context("unsupported")?;
         if self.omissions.omits_command(command)? {
             self.skip(command);
@@ -153,12 +153,12 @@ impl Replay {
     }
 
     /// Leaves out a command, which may end a transaction.
-    pub fn skip(&mut self, command: &Command<'_>) {
+    pub(crate) fn skip(&mut self, command: &Command<'_>) {
         self.target.keeps_together &= command.is_continued;
     }
 
     /// Replaces a key by the payload of a DUMP.
-    pub fn restore(
+    pub(crate) fn restore(
         &mut self,
         database: usize,
         name: &[u8],
@@ -182,7 +182,7 @@ impl Replay {
         }
     }
 
-    pub fn run(&mut self, database: usize, args: &[&[u8]]) -> Result<()> {
+    pub(crate) fn run(&mut self, database: usize, args: &[&[u8]]) -> Result<()> {
         self.database = checked_database(database)?;
         self.send(args)
     }
@@ -201,11 +201,11 @@ impl Replay {
         self.run(0, &[b"FUNCTION", b"FLUSH"])
     }
 
-    pub fn delete_where(&mut self, should_delete: impl Fn(&[u8]) -> bool) -> Result<()> {
+    pub(crate) fn delete_where(&mut self, should_delete: impl Fn(&[u8]) -> bool) -> Result<()> {
         (0..DATABASE_COUNT).try_for_each(|database| self.delete_in(database, &should_delete))
     }
 
-    pub fn delete_in(
+    pub(crate) fn delete_in(
         &mut self,
         database: usize,
         should_delete: impl Fn(&[u8]) -> bool,
@@ -231,7 +231,7 @@ impl Replay {
 
     /// Waits until all commands have run. An idle caller must keep calling it, so that approaching
     /// expiry times are deferred.
-    pub fn settle(&mut self) -> Result<()> {
+    pub(crate) fn settle(&mut self) -> Result<()> {
         self.deadlines.advance(&mut self.target)?;
         self.deadlines.check(&mut self.target)
     }
@@ -240,12 +240,12 @@ impl Replay {
         &mut self.target.failover
     }
 
-    pub fn now_ms(&self) -> i64 {
+    pub(crate) fn now_ms(&self) -> i64 {
         self.deadlines.now_ms()
     }
 
     /// The target's keys without a deadline, not counting the marker and event streams.
-    pub fn lasting_keys(&mut self) -> Result<u64> {
+    pub(crate) fn lasting_keys(&mut self) -> Result<u64> {
         let info = Info::parse(&self.target.query(0, &["INFO", "keyspace"])?.text()?);
         let mut own_count = 1;
         for db in info.databases().filter(|_| !self.event_streams.is_empty()) {
@@ -271,7 +271,7 @@ impl Replay {
 
     /// Releases the deadlines, after a failure too if the target still answers. The marker is
     /// deleted after a success, or if nothing was sent.
-    pub fn end<T>(mut self, outcome: Result<T>) -> Result<T> {
+    pub(crate) fn end<T>(mut self, outcome: Result<T>) -> Result<T> {
         self.target.keeps_together = false;
         let outcome = outcome.and_then(|value| self.settle().map(|()| value));
         let released = self.deadlines.release(&mut self.target);

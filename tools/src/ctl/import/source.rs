@@ -21,7 +21,7 @@ const END_MARK_BYTES: usize = 40;
 
 /// The file's content is rejected.
 #[derive(Debug)]
-pub struct Unreadable {
+pub(crate) struct Unreadable {
     offset: u64,
     error: RdbError,
     key: Option<String>,
@@ -65,7 +65,7 @@ impl Source {
         Source::of_file(File::open(path)?)
     }
 
-    pub fn of_file(file: File) -> Result<Source> {
+    pub(crate) fn of_file(file: File) -> Result<Source> {
         Source::of(DataFile::Plain(file))
     }
 
@@ -81,7 +81,7 @@ impl Source {
     }
 
     /// Replaces a compressed file by a plain temporary one. [`Source::read`] reports any damage.
-    pub fn expanded(self, spool: &Path) -> Result<Source> {
+    pub(crate) fn expanded(self, spool: &Path) -> Result<Source> {
         let is_compressed = self.first_bytes()?.starts_with(compressed::MAGIC);
         let (true, DataFile::Plain(file)) = (is_compressed, &self.file) else { return Ok(self) };
         let mut input = BufReader::new(file);
@@ -96,27 +96,27 @@ impl Source {
         Ok(Source { expansion, ..Source::of_file(plain)? })
     }
 
-    pub fn with_commands(self) -> Source {
+    pub(crate) fn with_commands(self) -> Source {
         Source { has_commands: true, ..self }
     }
 
-    pub fn has_snapshot(&self) -> Result<bool> {
+    pub(crate) fn has_snapshot(&self) -> Result<bool> {
         let start = self.first_bytes()?;
         Ok(self.expansion.is_some() || start.starts_with(b"REDIS") || start.starts_with(b"VALKEY"))
     }
 
-    pub fn property<T: FromStr>(&self, name: &str) -> Result<T> {
+    pub(crate) fn property<T: FromStr>(&self, name: &str) -> Result<T> {
         let value = reader::property(&self.first_bytes()?, name).and_then(|text| text.parse().ok());
         value.with_context(|| format!("the snapshot lacks its {name}"))
     }
 
     /// Known once the snapshot was read.
-    pub fn snapshot_len(&self) -> u64 {
+    pub(crate) fn snapshot_len(&self) -> u64 {
         self.snapshot_len
     }
 
     /// Extends a window that starts at `offset`. False at the file's end as of opening.
-    pub fn read_behind(&self, offset: u64, window: &mut Vec<u8>) -> Result<bool> {
+    pub(crate) fn read_behind(&self, offset: u64, window: &mut Vec<u8>) -> Result<bool> {
         self.extend(offset, window, READ_BYTES.max(window.len() as u64))
     }
 
@@ -239,12 +239,12 @@ fn read_resolved<'a>(
 }
 
 /// As [`skip_value`], for a file that was checked before.
-pub fn skip_checked_value(input: &mut Input<'_>, encoding: Encoding) -> rdb::Result<bool> {
+pub(crate) fn skip_checked_value(input: &mut Input<'_>, encoding: Encoding) -> rdb::Result<bool> {
     Ok(skip_packed(input, encoding) || skip_value(input, encoding)?)
 }
 
 /// Skips a value. Returns whether it has any content.
-pub fn skip_value(input: &mut Input<'_>, encoding: Encoding) -> rdb::Result<bool> {
+pub(crate) fn skip_value(input: &mut Input<'_>, encoding: Encoding) -> rdb::Result<bool> {
     let mut exists = false;
     walk(input, encoding, &mut |_| {
         exists = true;

@@ -23,16 +23,16 @@ pub struct Stores {
 }
 
 /// An unnamed file, which needs no cleanup.
-pub fn spool_file(directory: &Path) -> Result<File> {
+pub(crate) fn spool_file(directory: &Path) -> Result<File> {
     tempfile::tempfile_in(directory).map_err(spool_error)
 }
 
 /// Flattens the error, so that it is not mistaken for a lost connection.
-pub fn spool_error(error: std::io::Error) -> Error {
+pub(crate) fn spool_error(error: std::io::Error) -> Error {
     anyhow!("cannot write to the directory of --spool: {error}")
 }
 
-pub fn is_remote(path: &Path) -> bool {
+pub(crate) fn is_remote(path: &Path) -> bool {
     path.to_str().is_some_and(|text| text.starts_with("s3://"))
 }
 

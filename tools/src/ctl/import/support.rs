@@ -26,7 +26,7 @@ use crate::ctl::indexes;
 use crate::ctl::plan::folder::setting;
 use crate::ctl::status::Info;
 
-pub const NO_DATABASE: &str = "there is no such database";
+pub(crate) const NO_DATABASE: &str = "there is no such database";
 const FOREIGN_INDEXES: &str =
     "the search indexes of Redis or Valkey (`migrate` copies them; or repeat FT.CREATE afterwards)";
 const MODULE_VALUE: &str = "a vector set, or another unknown module type or version";
@@ -40,7 +40,7 @@ pub(crate) struct Support {
 
 impl Support {
     /// Without a server, the target has the newest version, and takes values of any size.
-    pub fn of(server: Option<&Server>) -> Result<Support> {
+    pub(crate) fn of(server: Option<&Server>) -> Result<Support> {
         let mut shard = Shard::new(0, random_hasher());
         let mut pieces = PieceLimit::NONE;
         if let Some(server) = server {
@@ -56,7 +56,7 @@ impl Support {
     }
 
     /// Keeps a record's dictionaries for [`Support::commands`]. Describes those that do not fit.
-    pub fn add_dictionaries(&mut self, entry: &Entry<'_>) -> Vec<String> {
+    pub(crate) fn add_dictionaries(&mut self, entry: &Entry<'_>) -> Vec<String> {
         let Record::Dictionaries(all) = &entry.record else { return Vec::new() };
         let refusal = |(name, words): &(Vec<u8>, Vec<Vec<u8>>)| {
             let head = [b"FT.DICTADD", &name[..]].into_iter();
@@ -68,7 +68,7 @@ impl Support {
     }
 
     /// Keeps the definitions of a file that was read. Describes those that do not fit.
-    pub fn add_indexes(&mut self, Source { search, .. }: &Source) -> Vec<String> {
+    pub(crate) fn add_indexes(&mut self, Source { search, .. }: &Source) -> Vec<String> {
         // The files of several shards may repeat them.
         let known = Catalog::commands(self.shard.system.records());
         let new = search.commands.iter().filter(|words| known.iter().all(|it| *words != it));
@@ -82,7 +82,10 @@ impl Support {
     }
 
     /// Tries a command that edits definitions. It must have at least two words.
-    pub fn define<'w>(&mut self, words: impl Iterator<Item = &'w [u8]>) -> Result<(), String> {
+    pub(crate) fn define<'w>(
+        &mut self,
+        words: impl Iterator<Item = &'w [u8]>,
+    ) -> Result<(), String> {
         let args = OwnedArgs::from_words(words);
         let name = String::from_utf8_lossy(args.as_args().at(0)).to_lowercase();
         let edits = definition_edits(&self.shard, 0, &name, args.as_args());
@@ -93,21 +96,21 @@ impl Support {
     }
 
     /// The commands that create the dictionaries that fit.
-    pub fn commands(&self) -> Vec<Vec<&[u8]>> {
+    pub(crate) fn commands(&self) -> Vec<Vec<&[u8]>> {
         let mut commands = Catalog::commands(self.shard.system.records());
         commands.retain(|words| words[0] == b"FT.DICTADD");
         commands
     }
 
     /// Creates the other definitions.
-    pub fn create_indexes(&self, server: &Server, out: &mut impl Write) -> Result<()> {
+    pub(crate) fn create_indexes(&self, server: &Server, out: &mut impl Write) -> Result<()> {
         let mut commands = Catalog::commands(self.shard.system.records());
         commands.retain(|words| words[0] != b"FT.DICTADD");
         indexes::run_all(commands, server, out)
     }
 
     /// Describes a key that the target cannot hold.
-    pub fn key_refusal(&self, entry: &Entry<'_>) -> Option<String> {
+    pub(crate) fn key_refusal(&self, entry: &Entry<'_>) -> Option<String> {
         let (name, cause) = match &entry.record {
             Record::ModuleKey(name) => (name, MODULE_VALUE.into()),
             Record::ForeignKey { name, description } => (name, description.to_string()),
@@ -125,13 +128,13 @@ impl Support {
     }
 
     /// The reason why a key is too large for the target.
-    pub fn size_refusal(&self, entry: &Entry<'_>) -> Option<String> {
+    pub(crate) fn size_refusal(&self, entry: &Entry<'_>) -> Option<String> {
         let Record::Key { encoding, .. } = entry.record else { return None };
         size_refusal(self.pieces, encoding, entry.value, entry.expanded_bytes)
     }
 
     /// The reason why the target would refuse the payload of a DUMP.
-    pub fn payload_refusal(&self, payload: &[u8]) -> Option<String> {
+    pub(crate) fn payload_refusal(&self, payload: &[u8]) -> Option<String> {
         let Some((encoding, value)) = rdb::unseal(payload) else {
             return Some("its payload has a wrong version or checksum".into());
         };
@@ -149,7 +152,7 @@ impl Support {
     }
 
     /// Whether the command edits a dictionary that is left out, or the target has none.
-    pub fn lacks_dictionary(&self, Command { args, .. }: &Command<'_>) -> bool {
+    pub(crate) fn lacks_dictionary(&self, Command { args, .. }: &Command<'_>) -> bool {
         let probe = OwnedArgs::from_words([b"FT.DICTDEL", &b""[..]]);
         (args.is(0, "ft.dictadd") || args.is(0, "ft.dictdel"))
             && (args.get(1).is_some_and(|name| self.left_out.contains(name))
@@ -157,7 +160,7 @@ impl Support {
     }
 
     /// Describes a command that cannot be replayed at the target.
-    pub fn command_refusal(&self, command: &Command<'_>) -> Option<String> {
+    pub(crate) fn command_refusal(&self, command: &Command<'_>) -> Option<String> {
         let spec = match command.spec() {
             Ok(spec) => spec,
             Err(error) => return Some(error.to_string()),
@@ -177,7 +180,7 @@ impl Support {
         Some(format!("the command {} ({cause})", spec.name.to_uppercase()))
     }
 
-    pub fn version_refusal(
+    pub(crate) fn version_refusal(
         &self,
         &ValueType { cluster_version, .. }: &ValueType,
     ) -> Option<String> {
@@ -189,7 +192,7 @@ impl Support {
     }
 }
 
-pub fn size_refusal(
+pub(crate) fn size_refusal(
     pieces: PieceLimit,
     encoding: rdb::Encoding,
     value: &[u8],
@@ -199,6 +202,6 @@ pub fn size_refusal(
     is_large.then(|| pieces.refusal(encoding, value))?
 }
 
-pub fn describe_key(database: u64, name: &[u8], cause: &str) -> String {
+pub(crate) fn describe_key(database: u64, name: &[u8], cause: &str) -> String {
     format!("the key \"{}\" of database {database} ({cause})", name.escape_ascii())
 }

@@ -2,7 +2,7 @@
 
 use crate::ctl::client::Value;
 
-pub type CommandArgs = Vec<Vec<u8>>;
+pub(super) type CommandArgs = Vec<Vec<u8>>;
 
 /// The options of FT.CREATE, by their names in FT.INFO.
 const OPTIONS: [(&str, &str); 10] = [
@@ -32,7 +32,7 @@ const VECTOR_OPTIONS: [(&str, &str); 9] = [
 ];
 
 /// Builds FT.CREATE from the reply to FT.INFO. The target refuses it if something is missing.
-pub fn create_command(name: &[u8], info: &Value) -> CommandArgs {
+pub(crate) fn create_command(name: &[u8], info: &Value) -> CommandArgs {
     let mut args: CommandArgs = vec![b"FT.CREATE".into(), name.into()];
     for (field, option) in OPTIONS {
         let Some(value) =
@@ -106,7 +106,7 @@ fn add_field(parts: &[Vec<u8>], args: &mut CommandArgs) {
     }
 }
 
-pub fn flatten(value: &Value) -> CommandArgs {
+pub(super) fn flatten(value: &Value) -> CommandArgs {
     match value {
         Value::Text(text) => vec![text.clone()],
         Value::Array(items) => items.iter().flat_map(flatten).collect(),

@@ -26,10 +26,10 @@ const PROBES: [(&str, &[&str]); 7] = [
 ];
 
 /// A database and a key.
-pub type Name = (usize, Vec<u8>);
+pub(super) type Name = (usize, Vec<u8>);
 
 #[derive(Default)]
-pub struct Events {
+pub(super) struct Events {
     pub changed: HashSet<Name>,
     pub write_count: u64,
     /// The hash of the last event, if that was the expiry of fields. A `del` follows the last one.
@@ -43,7 +43,7 @@ pub struct Events {
 }
 
 /// Fails unless the source announces all changes. Managed services forbid this query.
-pub fn check_setting(link: &mut Link, is_trusted: bool) -> Result<()> {
+pub(crate) fn check_setting(link: &mut Link, is_trusted: bool) -> Result<()> {
     link.send(&["CONFIG", "GET", "notify-keyspace-events"])?;
     let Ok([_, letters]) = link.read()?.pair() else {
         ensure!(
@@ -62,7 +62,7 @@ pub fn check_setting(link: &mut Link, is_trusted: bool) -> Result<()> {
 
 /// Where the source hides its setting, observes that it announces a write of each class. The probe
 /// key exists only within one transaction. The source must not be paused.
-pub fn prove_hidden_setting(shard: &mut Shard) -> Result<()> {
+pub(crate) fn prove_hidden_setting(shard: &mut Shard) -> Result<()> {
     let mut link = shard.connect()?;
     link.send(&["CONFIG", "GET", "notify-keyspace-events"])?;
     if link.read()?.pair().is_ok() {
@@ -120,7 +120,7 @@ fn events_of(subscriber: &mut Link, key: &str) -> Result<HashSet<String>> {
 }
 
 /// The thread ends at a failure, or when the result is dropped.
-pub fn subscribe(mut link: Link) -> Result<Arc<Mutex<Events>>> {
+pub(super) fn subscribe(mut link: Link) -> Result<Arc<Mutex<Events>>> {
     link.ask(&["PSUBSCRIBE", "__keyevent@*"]).context("PSUBSCRIBE")?;
     let events = Arc::<Mutex<Events>>::default();
     let shared = events.clone();

@@ -8,7 +8,7 @@ use anyhow::Result;
 use crate::ctl::client::Link;
 use crate::ctl::import::replay::Replay;
 
-pub trait Feed {
+pub(super) trait Feed {
     /// Forwards one batch. Returns false if there was none.
     fn step(&mut self, replay: &mut Replay) -> Result<bool>;
 
@@ -38,6 +38,6 @@ pub trait Feed {
     }
 }
 
-pub fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,7 +15,7 @@ const PIPELINE_DEPTH: usize = 256;
 
 /// The definitions at one moment.
 #[derive(Default)]
-pub struct Indexes {
+pub(super) struct Indexes {
     /// FT.CREATE, by the index's name.
     schemas: BTreeMap<Vec<u8>, CommandArgs>,
     /// FT.ALIASUPDATE, by the alias.
@@ -27,7 +27,10 @@ pub struct Indexes {
 
 impl Indexes {
     /// Redis cannot list its aliases. `candidates` has their names among others, if they are known.
-    pub fn read(source: &mut Link, candidates: Option<BTreeSet<Vec<u8>>>) -> Result<Indexes> {
+    pub(super) fn read(
+        source: &mut Link,
+        candidates: Option<BTreeSet<Vec<u8>>>,
+    ) -> Result<Indexes> {
         let mut all = Indexes::default();
         for name in all.list(source, &[b"FT._LIST"])?.iter().flat_map(flatten) {
             let info = source.ask(&[b"FT.INFO", &name[..]])?;
@@ -49,16 +52,16 @@ impl Indexes {
         Ok(all)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.schemas.is_empty()
     }
 
-    pub fn alias_names(&self) -> impl Iterator<Item = Vec<u8>> {
+    pub(crate) fn alias_names(&self) -> impl Iterator<Item = Vec<u8>> {
         self.aliases.keys().cloned()
     }
 
     /// Describes what a target would lack, without changing it.
-    pub fn check(&self, mut target: Support) -> Vec<String> {
+    pub(super) fn check(&self, mut target: Support) -> Vec<String> {
         let refusal = |args: &CommandArgs| {
             target.define(args.iter().map(Vec::as_slice)).err().map(|why| describe(args, &why))
         };
@@ -66,7 +69,7 @@ impl Indexes {
     }
 
     /// Updates a target that was given `before`. Describes what it lacks.
-    pub fn copy(&self, before: &Indexes, target: &Server) -> Result<Vec<String>> {
+    pub(super) fn copy(&self, before: &Indexes, target: &Server) -> Result<Vec<String>> {
         let mut target = Link::open(target)?;
         for (removal, old, new) in [
             ("FT.ALIASDEL", &before.aliases, &self.aliases),
@@ -87,7 +90,7 @@ impl Indexes {
     }
 
     /// FT.CREATE of each index that differs from `before`, for the operator to review.
-    pub fn changes(&self, before: &Indexes) -> Vec<String> {
+    pub(super) fn changes(&self, before: &Indexes) -> Vec<String> {
         let new = self.schemas.iter().filter(|(name, it)| before.schemas.get(*name) != Some(it));
         new.map(|(_, args)| args.join(&b' ').escape_ascii().to_string()).collect()
     }

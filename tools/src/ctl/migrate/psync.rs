@@ -21,7 +21,7 @@ use crate::ctl::status::bytes;
 
 const STEP_BYTES: usize = 1 << 20;
 
-pub struct Psync {
+pub(super) struct Psync {
     shard: Shard,
     spool: Arc<Mutex<Spool>>,
     support: Support,
@@ -39,7 +39,7 @@ pub struct Psync {
 }
 
 impl Psync {
-    pub fn new(
+    pub(super) fn new(
         shard: Shard,
         spool: Arc<Mutex<Spool>>,
         (support, skips_unsupported): (Support, bool),
@@ -61,7 +61,7 @@ impl Psync {
     }
 
     /// Takes a new snapshot, if there is one. Returns the number of its unsupported parts.
-    pub fn check_snapshot(&mut self, replay: &mut Replay) -> Result<Option<u64>> {
+    pub(crate) fn check_snapshot(&mut self, replay: &mut Replay) -> Result<Option<u64>> {
         let mut spool = lock(&self.spool);
         let Some(snapshot) = spool.snapshot.take() else {
             return spool.failure.take().map_or(Ok(None), Err);

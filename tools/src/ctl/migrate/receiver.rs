@@ -29,7 +29,7 @@ const SNAPSHOTS_MAX: usize = 5;
 
 /// What was received from the source and not yet replayed, buffered in temporary files.
 #[derive(Default)]
-pub struct Spool {
+pub(super) struct Spool {
     /// The snapshot and the offset at which the stream resumes. Precedes the segments.
     pub snapshot: Option<(Source, u64)>,
     /// Files of the stream, and their unread parts.
@@ -54,7 +54,7 @@ struct Receiver {
 }
 
 /// The thread ends at a failure, or with the process.
-pub fn start(shard: Shard, psync: Vec<String>, directory: PathBuf) -> Arc<Mutex<Spool>> {
+pub(super) fn start(shard: Shard, psync: Vec<String>, directory: PathBuf) -> Arc<Mutex<Spool>> {
     let (shared, outage) = (Arc::<Mutex<Spool>>::default(), Outage::default());
     let spool = shared.clone();
     let mut receiver = Receiver { shard, psync, directory, spool, outage, snapshot_count: 0 };
@@ -67,7 +67,7 @@ pub fn start(shard: Shard, psync: Vec<String>, directory: PathBuf) -> Arc<Mutex<
 
 impl Spool {
     /// When the bytes at `offset` arrived, and at most how many came then. Forgets earlier times.
-    pub fn arrival(&mut self, offset: u64) -> (Option<Instant>, u64) {
+    pub(crate) fn arrival(&mut self, offset: u64) -> (Option<Instant>, u64) {
         while self.arrivals.get(1).is_some_and(|(start, _)| *start <= offset) {
             self.arrivals.pop_front();
         }
@@ -76,7 +76,7 @@ impl Spool {
     }
 
     /// The location of the stream's next bytes.
-    pub fn take(&mut self, bytes_max: u64) -> Option<(Arc<File>, Range<u64>)> {
+    pub(super) fn take(&mut self, bytes_max: u64) -> Option<(Arc<File>, Range<u64>)> {
         if self.segments.len() > 1 && self.segments[0].1.is_empty() {
             self.segments.pop_front();
         }

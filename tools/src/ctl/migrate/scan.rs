@@ -28,7 +28,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The extension types whose modules announce every change.
 const TYPES_WITH_EVENTS: [&str; 2] = ["ReJSON-RL", "TSDB-TYPE"];
 
-pub struct Scan {
+pub(super) struct Scan {
     shard: Shard,
     trusts_events: bool,
     outage: Outage,
@@ -60,7 +60,7 @@ struct Pass {
 }
 
 impl Scan {
-    pub fn start(mut shard: Shard, trusts_events: bool) -> Result<Scan> {
+    pub(super) fn start(mut shard: Shard, trusts_events: bool) -> Result<Scan> {
         let mut pass = Pass::begin(&mut shard, trusts_events).context(shard.name())?;
         events::prove_hidden_setting(&mut shard).context(shard.name())?;
         let [seconds, _] = pass.link.ask(&["TIME"])?.pair()?;
@@ -70,7 +70,7 @@ impl Scan {
     }
 
     /// A snapshot that has keys of this shard takes the place of its SCAN.
-    pub fn on_loaded(&mut self, entry: &Entry<'_>) {
+    pub(crate) fn on_loaded(&mut self, entry: &Entry<'_>) {
         if let (Some(pass), Record::Key { name, encoding, .. }) = (&mut self.pass, &entry.record)
             && self.shard.owns(name)
         {
@@ -290,7 +290,7 @@ impl Pass {
 
 /// Each database that has keys, with the cursor that starts its scan. Fails if a scan would hide
 /// keys.
-pub fn first_cursors(link: &mut Link) -> Result<Vec<(usize, String)>> {
+pub(crate) fn first_cursors(link: &mut Link) -> Result<Vec<(usize, String)>> {
     let keyspace = link.ask(&["INFO", "keyspace"])?.text()?;
     let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
     let begin = |database: usize| {

@@ -29,7 +29,7 @@ const REPORTED: [&str; 6] = [
     "acl-pubsub-default",
 ];
 
-pub struct Difference {
+pub(super) struct Difference {
     name: &'static str,
     source: String,
     target: String,
@@ -37,7 +37,11 @@ pub struct Difference {
 }
 
 /// A setting is copied only into an empty target, and only if it has its default there.
-pub fn compare(source: &mut Link, target: &mut Link, is_empty: bool) -> Result<Vec<Difference>> {
+pub(super) fn compare(
+    source: &mut Link,
+    target: &mut Link,
+    is_empty: bool,
+) -> Result<Vec<Difference>> {
     let (mut differences, mut is_readable) = (Vec::new(), false);
     for name in COPIED.into_iter().chain(REPORTED) {
         let Some((source, target)) = get(source, name)?.zip(get(target, name)?) else { continue };
@@ -60,14 +64,14 @@ pub fn compare(source: &mut Link, target: &mut Link, is_empty: bool) -> Result<V
 
 impl Difference {
     /// A line for the time before the cut-over.
-    pub fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let Difference { name, source, target, is_copied } = self;
         let plan = if *is_copied { "is copied after the cut-over" } else { "is NOT COPIED" };
         format!("setting: {name} {plan}; the source has {source:?}, and the target {target:?}")
     }
 
     /// Returns a line that tells the result, as an error if the copy has failed.
-    pub fn copy(&self, server: &Server) -> Result<String, String> {
+    pub(super) fn copy(&self, server: &Server) -> Result<String, String> {
         let Difference { name, source, .. } = self;
         if !self.is_copied {
             return Ok(self.describe());

@@ -17,7 +17,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(300);
 const RETRY_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
-pub struct Shard {
+pub(super) struct Shard {
     server: Server,
     /// Empty outside a cluster.
     slots: Vec<bool>,
@@ -29,14 +29,14 @@ pub struct Shard {
     pub has_restarted: bool,
 }
 
-pub const SOURCE_RESTARTED: &str = "the source has restarted with older data than the target's \
+pub(crate) const SOURCE_RESTARTED: &str = "the source has restarted with older data than the target's \
     copy, which is kept. To replace the copy anyway, migrate again with --flush-target";
 
 /// The time without a working connection to a shard.
 #[derive(Default)]
-pub struct Outage(Option<Instant>);
+pub(super) struct Outage(Option<Instant>);
 
-pub fn discover(seed: &Server) -> Result<Vec<Shard>> {
+pub(crate) fn discover(seed: &Server) -> Result<Vec<Shard>> {
     let mut link = Link::open(seed)?;
     if info(&mut link, "cluster")?.text("cluster_enabled").ok() != Some("1") {
         return Ok(vec![Shard::new(seed.clone(), Vec::new())]);
@@ -44,7 +44,7 @@ pub fn discover(seed: &Server) -> Result<Vec<Shard>> {
     parse_nodes(&mut link, seed)
 }
 
-pub fn info(link: &mut Link, section: &str) -> Result<Info> {
+pub(super) fn info(link: &mut Link, section: &str) -> Result<Info> {
     Ok(Info::parse(&link.ask(&["INFO", section])?.text()?))
 }
 
@@ -82,25 +82,25 @@ impl Shard {
         Shard { server, slots, nodes: Vec::new(), process: None, has_restarted: false }
     }
 
-    pub fn name(&self) -> String {
+    pub(super) fn name(&self) -> String {
         format!("{}:{}", self.server.host, self.server.port)
     }
 
-    pub fn has_all_keys(&self) -> bool {
+    pub(crate) fn has_all_keys(&self) -> bool {
         !self.slots.contains(&false)
     }
 
-    pub fn owns(&self, key: &[u8]) -> bool {
+    pub(crate) fn owns(&self, key: &[u8]) -> bool {
         self.slots.is_empty() || self.slots[usize::from(slot_of(key))]
     }
 
-    pub fn check_key(&self, key: &[u8]) -> Result<()> {
+    pub(crate) fn check_key(&self, key: &[u8]) -> Result<()> {
         ensure!(self.owns(key), "a key of slot {} has arrived; {SLOTS_MOVE}", slot_of(key));
         Ok(())
     }
 
     /// Deletes the shard's data at the target.
-    pub fn clear(&self, replay: &mut Replay) -> Result<()> {
+    pub(super) fn clear(&self, replay: &mut Replay) -> Result<()> {
         if !self.has_all_keys() {
             return replay.delete_where(|key| self.owns(key));
         }
@@ -108,7 +108,7 @@ impl Shard {
     }
 
     /// Connects to the current primary.
-    pub fn connect(&mut self) -> Result<Link> {
+    pub(super) fn connect(&mut self) -> Result<Link> {
         let query = |node| self.primary(&mut Link::open(node)?, node);
         let mut answers = std::iter::once(&self.server).chain(&self.nodes).map(query);
         if !self.slots.is_empty()
@@ -127,7 +127,7 @@ impl Shard {
     }
 
     /// Fails unless the node is a primary, with the slots that the shard had at the start.
-    pub fn check_primary(&self, link: &mut Link) -> Result<()> {
+    pub(crate) fn check_primary(&self, link: &mut Link) -> Result<()> {
         let info = info(link, "replication")?;
         ensure!(
             info.text("role")? == "master" && info.text("master_host").is_err(),
@@ -145,12 +145,12 @@ impl Shard {
 }
 
 impl Outage {
-    pub fn end(&mut self) {
+    pub(super) fn end(&mut self) {
         self.0 = None;
     }
 
     /// Waits a moment before the next attempt, or returns the error if none is to follow.
-    pub fn wait_or_fail(&mut self, shard: &Shard, error: anyhow::Error) -> Result<()> {
+    pub(crate) fn wait_or_fail(&mut self, shard: &Shard, error: anyhow::Error) -> Result<()> {
         if !is_transient(&error) || self.0.is_some_and(|since| since.elapsed() > OUTAGE_MAX) {
             anyhow::bail!("{error:#}");
         }

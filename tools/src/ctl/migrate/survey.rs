@@ -17,7 +17,7 @@ const PLAIN_TYPES: [&str; 7] = ["string", "list", "set", "zset", "hash", "stream
 /// The source holds the payloads of about this many keys at once.
 const STEP_KEYS: &str = "256";
 
-pub fn require_supported(refused_count: u64) -> Result<()> {
+pub(crate) fn require_supported(refused_count: u64) -> Result<()> {
     ensure!(
         refused_count == 0,
         "{refused_count} unsupported: delete or convert them at the source. --skip-unsupported \
@@ -27,7 +27,7 @@ pub fn require_supported(refused_count: u64) -> Result<()> {
 }
 
 /// Fails unless the operator has waived what would be left out.
-pub fn require_waiver(options: &Options, omissions: &[String]) -> Result<()> {
+pub(crate) fn require_waiver(options: &Options, omissions: &[String]) -> Result<()> {
     ensure!(
         omissions.is_empty() || options.skip_unsupported,
         "cannot copy {}. --skip-unsupported migrates the rest",
@@ -38,7 +38,7 @@ pub fn require_waiver(options: &Options, omissions: &[String]) -> Result<()> {
 }
 
 /// Describes what the source has, and DUMP does not carry.
-pub fn beyond_dump(mut link: Link) -> Result<Vec<String>> {
+pub(crate) fn beyond_dump(mut link: Link) -> Result<Vec<String>> {
     let mut omissions = Vec::new();
     if has_run(&mut link, ["ft.dict", "ft.spellcheck"])? {
         omissions.push("spelling dictionaries (use FT.DICTDUMP and FT.DICTADD)".into());
@@ -52,24 +52,27 @@ pub fn beyond_dump(mut link: Link) -> Result<Vec<String>> {
 }
 
 /// Whether the source knows a command that needs arguments. COMMAND may be forbidden.
-pub fn has_command(link: &mut Link, name: &str) -> Result<bool> {
+pub(crate) fn has_command(link: &mut Link, name: &str) -> Result<bool> {
     link.send(&[name])?;
     Ok(!is_unknown_command(&link.read()?))
 }
 
 /// Redis has no error code for this.
-pub fn is_unknown_command(reply: &Value) -> bool {
+pub(crate) fn is_unknown_command(reply: &Value) -> bool {
     matches!(reply, Value::Error(Refusal(why)) if why.contains("unknown command"))
 }
 
 /// Whether the source has counted a command that begins with one of `prefixes`.
-pub fn has_run(link: &mut Link, prefixes: impl IntoIterator<Item = &'static str>) -> Result<bool> {
+pub(super) fn has_run(
+    link: &mut Link,
+    prefixes: impl IntoIterator<Item = &'static str>,
+) -> Result<bool> {
     let stats = link.ask(&["INFO", "commandstats"])?.text()?.to_lowercase();
     Ok(prefixes.into_iter().any(|prefix| stats.contains(&format!("cmdstat_{prefix}"))))
 }
 
 /// Fails if the source gives new time series options that their commands do not name.
-pub fn check_series_settings(link: &mut Link) -> Result<()> {
+pub(crate) fn check_series_settings(link: &mut Link) -> Result<()> {
     for name in [
         "ts-compaction-policy",
         "ts-duplicate-policy",
@@ -91,7 +94,12 @@ pub fn check_series_settings(link: &mut Link) -> Result<()> {
 }
 
 /// Returns the number of keys listed. A source that forbids a command gets a warning.
-pub fn run(options: &Options, link: &mut Link, info: &Info, support: &Support) -> Result<u64> {
+pub(super) fn run(
+    options: &Options,
+    link: &mut Link,
+    info: &Info,
+    support: &Support,
+) -> Result<u64> {
     let is_since = |field, least: [u32; 2]| {
         let numbers = info.text(field).unwrap_or_default().split('.');
         numbers.map_while(|it| it.parse::<u32>().ok()).ge(least)

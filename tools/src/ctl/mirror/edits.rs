@@ -12,7 +12,7 @@ use super::shadow::value_of;
 use super::target::Target;
 
 /// Its methods return `None` if no command is exact. The caller must then rewrite the key.
-pub struct Editor<'a> {
+pub(super) struct Editor<'a> {
     pub target: &'a mut Target,
     pub db: u16,
     pub key: &'a [u8],
@@ -22,7 +22,7 @@ pub struct Editor<'a> {
 }
 
 impl Editor<'_> {
-    pub fn send(&mut self, change: Change<'_>) -> Option<()> {
+    pub(super) fn send(&mut self, change: Change<'_>) -> Option<()> {
         let (before, support) = (self.before?, &self.target.support);
         require(support.may_write(self.db, self.key))?;
         require(!before.expires_at_ms().is_some_and(|at_ms| self.target.may_expire(at_ms)))?;

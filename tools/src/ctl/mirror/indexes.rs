@@ -14,7 +14,7 @@ use crate::ctl::client::{Link, Value, encode, unless_transient};
 use crate::ctl::indexes::create;
 use crate::ctl::wait::wait_until;
 
-pub struct Indexes {
+pub(super) struct Indexes {
     skips_unsupported: bool,
     /// The commands that were checked. Only those of FT.CREATE have arguments here.
     checked: BTreeSet<Vec<Vec<u8>>>,
@@ -23,12 +23,12 @@ pub struct Indexes {
 }
 
 impl Indexes {
-    pub fn new(skips_unsupported: bool) -> Indexes {
+    pub(super) fn new(skips_unsupported: bool) -> Indexes {
         Indexes { skips_unsupported, checked: BTreeSet::new(), created: BTreeSet::new() }
     }
 
     /// Fails if the target would refuse a definition at the cut-over.
-    pub fn check(&mut self, records: &Records, target: &mut Link) -> Result<()> {
+    pub(super) fn check(&mut self, records: &Records, target: &mut Link) -> Result<()> {
         let mut current = BTreeSet::new();
         for args in Catalog::commands(records) {
             let significant = if args[0] == b"FT.CREATE" { &args[..] } else { &args[..1] };
@@ -43,7 +43,7 @@ impl Indexes {
     }
 
     /// Returns once the indexes are built. Until then, Redis gives partial results.
-    pub fn create(
+    pub(super) fn create(
         &mut self,
         records: &Records,
         target: &mut Link,
@@ -77,7 +77,7 @@ impl Indexes {
     }
 
     /// After a failed cut-over, so that the next one can define them anew.
-    pub fn drop_created(&mut self, target: &mut Link) {
+    pub(crate) fn drop_created(&mut self, target: &mut Link) {
         for name in std::mem::take(&mut self.created) {
             if let Err(why) = target.ask(&[&b"FT.DROPINDEX"[..], &name]) {
                 eprintln!("warning: cannot drop the index {}: {why:#}", name.escape_ascii());
@@ -96,7 +96,7 @@ impl Indexes {
 }
 
 /// Fails if a definition was removed, unless it belongs to a TEMPORARY index, which may expire.
-pub fn check_kept(created: &Records, current: &Records) -> Result<()> {
+pub(crate) fn check_kept(created: &Records, current: &Records) -> Result<()> {
     ensure!(
         permanent_definitions(created) == permanent_definitions(current),
         "a search index, alias or dictionary was removed after it"

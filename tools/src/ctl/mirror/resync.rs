@@ -21,7 +21,7 @@ const BATCH_KEYS_MAX: usize = 2000;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the number of keys that differed, except those that may just have expired.
-pub fn run(shadow: &mut Shadow, target: &mut Target) -> Result<u64> {
+pub(super) fn run(shadow: &mut Shadow, target: &mut Target) -> Result<u64> {
     let mut count = 0;
     for db in 0..target.support.database_count {
         count += delete_extra(shadow, target, db)?;

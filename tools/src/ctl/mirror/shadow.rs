@@ -27,7 +27,7 @@ const DIRTY_KEYS_MAX: usize = 100_000;
 /// Each removal inside a list scans it at the target. Beyond this many, a rewrite is cheaper.
 const LIST_REMOVALS_PER_ENTRY_MAX: usize = 64;
 
-pub struct Shadow {
+pub(super) struct Shadow {
     shards: Shards,
     settings: Settings,
     /// By database: the keys that must be rewritten or deleted.
@@ -38,12 +38,12 @@ pub struct Shadow {
     placeholder: String,
 }
 
-pub fn value_of(entry: &Entry) -> ValueRef<'_> {
+pub(crate) fn value_of(entry: &Entry) -> ValueRef<'_> {
     entry.resident().expect("a mirror has no value files")
 }
 
 impl Shadow {
-    pub fn new(restored: Vec<Box<Shard>>, hasher: Hasher64) -> Shadow {
+    pub(super) fn new(restored: Vec<Box<Shard>>, hasher: Hasher64) -> Shadow {
         let mut shards = Shards::new(restored.len(), hasher);
         for shard in restored {
             shards.put(shard);
@@ -60,20 +60,20 @@ impl Shadow {
         }
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = (u16, &Entry)> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = (u16, &Entry)> {
         self.shards.held().flat_map(Shard::entries)
     }
 
-    pub fn records(&self) -> Option<&Records> {
+    pub(super) fn records(&self) -> Option<&Records> {
         self.shards.get(0).map(|shard| shard.system.records())
     }
 
-    pub fn database(&mut self, db: u16) -> Space<'_> {
+    pub(super) fn database(&mut self, db: u16) -> Space<'_> {
         Space::new(&mut self.shards, &self.settings, db, 0)
     }
 
     /// Applies an entry, and queues its commands or marks its keys as dirty.
-    pub fn apply(&mut self, entry: &reader::Entry, target: &mut Target) -> Result<()> {
+    pub(super) fn apply(&mut self, entry: &reader::Entry, target: &mut Target) -> Result<()> {
         let (shard, mut removals) = (usize::from(entry.shard), 0);
         for effect in Decoder::new(&entry.effects) {
             let effect @ Effect { db, key, change } = effect?;
@@ -107,7 +107,7 @@ impl Shadow {
         Ok(())
     }
 
-    pub fn check_counts(&self, cut: &Cut) -> Result<()> {
+    pub(crate) fn check_counts(&self, cut: &Cut) -> Result<()> {
         for shard in self.shards.held() {
             let id = shard.id();
             let actual = shard.key_count();
@@ -120,7 +120,7 @@ impl Shadow {
         Ok(())
     }
 
-    pub fn write_dirty(&mut self, target: &mut Target) -> Result<()> {
+    pub(crate) fn write_dirty(&mut self, target: &mut Target) -> Result<()> {
         for (keys, db) in std::mem::take(&mut self.dirty).into_iter().zip(0..) {
             for key in keys {
                 target.write(db, &key, self.database(db).peek_even_expired(&key))?;
@@ -132,7 +132,7 @@ impl Shadow {
         Ok(())
     }
 
-    pub fn write_libraries(&mut self, target: &mut Target) {
+    pub(crate) fn write_libraries(&mut self, target: &mut Target) {
         self.are_libraries_dirty = false;
         target.queue(0, &[b"FUNCTION", b"FLUSH", b"SYNC"]);
         let records =

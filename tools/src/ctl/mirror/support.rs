@@ -13,7 +13,7 @@ use super::target::MARKER;
 use crate::ctl::client::{Link, PASSWORD_REQUIRED, Refusal, Value};
 use crate::ctl::status::Info;
 
-pub struct Support {
+pub(super) struct Support {
     pub format: Format,
     pub has_field_ttls: bool,
     pub database_count: u16,
@@ -27,7 +27,11 @@ pub struct Support {
 }
 
 impl Support {
-    pub fn probe(link: &mut Link, data_id: &str, skips_unsupported: bool) -> Result<Support> {
+    pub(super) fn probe(
+        link: &mut Link,
+        data_id: &str,
+        skips_unsupported: bool,
+    ) -> Result<Support> {
         let info = match link.ask(&["INFO"]) {
             Err(error) if error.to_string().starts_with("NOAUTH") => bail!(PASSWORD_REQUIRED),
             reply => Info::parse(&reply?.text()?),
@@ -74,12 +78,12 @@ impl Support {
     }
 
     /// Whether the mirror may write to this name.
-    pub fn may_write(&self, db: u16, key: &[u8]) -> bool {
+    pub(super) fn may_write(&self, db: u16, key: &[u8]) -> bool {
         db < self.database_count && (db, key) != (0, MARKER.as_bytes())
     }
 
     /// Whether the key is copied. Fails if data would be lost without `--skip-unsupported`.
-    pub fn should_copy(&mut self, db: u16, entry: &Entry) -> Result<bool> {
+    pub(crate) fn should_copy(&mut self, db: u16, entry: &Entry) -> Result<bool> {
         let is_covered = self.may_write(db, entry.key());
         let (feature, is_copied) = match value_of(entry) {
             _ if db >= self.database_count => ("more databases", false),

@@ -21,7 +21,7 @@ use crate::ctl::client::{Link, Server, UNEXPECTED, Value, encode, read_value};
 use crate::ctl::import::commands::{Key, Outlet};
 
 /// A string in database 0, until the cut-over.
-pub const MARKER: &str = "quoring-ctl:mirror";
+pub(super) const MARKER: &str = "quoring-ctl:mirror";
 
 /// A transaction of this size blocks the target for about a tenth of a second.
 const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -29,7 +29,7 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// The time allowed for a queued command to run. Exceeding it may cost a resync.
 const EXPIRY_MARGIN_MS: i64 = 10_000;
 
-pub struct Target {
+pub(super) struct Target {
     pub link: Link,
     pub support: Support,
     marker: Marker,
@@ -58,7 +58,11 @@ struct Marker {
 
 impl Target {
     /// Checks the server, and writes nothing.
-    pub fn connect(server: &Server, data_id: &str, skips_unsupported: bool) -> Result<Target> {
+    pub(super) fn connect(
+        server: &Server,
+        data_id: &str,
+        skips_unsupported: bool,
+    ) -> Result<Target> {
         let mut link = Link::open(server)?;
         let support = Support::probe(&mut link, data_id, skips_unsupported)?;
         let clock = (time_ms(link.ask(&["TIME"])?)?, Instant::now());
@@ -78,7 +82,7 @@ impl Target {
     }
 
     /// Discards the batch. The next commit takes the target over from an older mirror.
-    pub fn reconnect(&mut self, server: &Server) -> Result<()> {
+    pub(crate) fn reconnect(&mut self, server: &Server) -> Result<()> {
         let mut new = Target::connect(server, &self.marker.data, self.support.skips_unsupported)?;
         let other = new.read_claim()?;
         new.marker.run = match self.marker.run {
@@ -110,17 +114,17 @@ impl Target {
     }
 
     /// Whether the target may expire something before a command that is queued now runs.
-    pub fn may_expire(&self, at_ms: i64) -> bool {
+    pub(crate) fn may_expire(&self, at_ms: i64) -> bool {
         at_ms <= self.clock.0 + self.clock.1.elapsed().as_millis() as i64 + EXPIRY_MARGIN_MS
     }
 
     /// Queues a command that is correct only before the key expires.
-    pub fn edit(&mut self, db: u16, expires_at_ms: Option<i64>, args: &[&[u8]]) {
+    pub(super) fn edit(&mut self, db: u16, expires_at_ms: Option<i64>, args: &[&[u8]]) {
         self.deadline_ms = self.deadline_ms.min(expires_at_ms.unwrap_or(i64::MAX));
         self.queue(db, args);
     }
 
-    pub fn queue(&mut self, db: u16, args: &[&[u8]]) {
+    pub(super) fn queue(&mut self, db: u16, args: &[&[u8]]) {
         let bytes_max = self.support.arg_bytes_max.min(self.support.query_bytes_max);
         if let Some(arg) = args.iter().find(|arg| arg.len() > bytes_max) {
             self.failure = Some(anyhow!(
@@ -138,7 +142,7 @@ impl Target {
     }
 
     /// Queues the commands that replace or delete a key, whatever the target has.
-    pub fn write(&mut self, db: u16, name: &[u8], entry: Option<&Entry>) -> Result<()> {
+    pub(super) fn write(&mut self, db: u16, name: &[u8], entry: Option<&Entry>) -> Result<()> {
         match entry {
             Some(entry) if self.support.should_copy(db, entry)? => {
                 let payload = rdb::dump_as(self.support.format, value_of(entry));
@@ -157,7 +161,7 @@ impl Target {
     }
 
     /// Runs the batch. `point` is the cut that the target then equals.
-    pub fn commit(&mut self, point: Option<Point>) -> Result<()> {
+    pub(super) fn commit(&mut self, point: Option<Point>) -> Result<()> {
         (self.marker.cut, self.marker.time_ms) = point.map(|it| (it.number, it.time_ms)).unzip();
         let marker = serde_json::to_vec(&self.marker)?;
         if !matches!(&self.stored_marker, Value::Text(stored) if *stored == marker) {
@@ -167,7 +171,7 @@ impl Target {
     }
 
     /// Deletes the marker, after which no mirror writes to the target's data.
-    pub fn release(&mut self) -> Result<()> {
+    pub(super) fn release(&mut self) -> Result<()> {
         self.push(0, &[b"DEL", MARKER.as_bytes()]);
         self.execute()
     }

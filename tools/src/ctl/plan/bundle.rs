@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::certificates;
 use super::kit::{AWAITS_RESTORE, CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan, TOKEN, Texts};
 
-pub const CERTIFICATE: &str = "tls.crt";
-pub const TLS_KEY: &str = "tls.key";
+pub(super) const CERTIFICATE: &str = "tls.crt";
+pub(crate) const TLS_KEY: &str = "tls.key";
 
 /// The settings that `--set` may not name.
-pub const RESERVED: [&str; 12] = [
+pub(super) const RESERVED: [&str; 12] = [
     "advertise",
     "archive",
     "cluster-token",
@@ -29,14 +29,15 @@ pub const RESERVED: [&str; 12] = [
 ];
 
 /// These matter only at a node's first start.
-pub const NOT_COMPARED: [&str; 3] = [AWAITS_RESTORE, "shards", "standby-of"];
+pub(crate) const NOT_COMPARED: [&str; 3] = [AWAITS_RESTORE, "shards", "standby-of"];
 /// A restart of one node with another value would cut it off from its data or its cluster.
-pub const FIXED: [&str; 5] = ["dir", "durability", "election-timeout-ms", "peer-port", "tls-port"];
+pub(super) const FIXED: [&str; 5] =
+    ["dir", "durability", "election-timeout-ms", "peer-port", "tls-port"];
 
 /// `files` comes last and ends in a required field, so a truncated bundle does not parse.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Bundle {
+pub(super) struct Bundle {
     pub host: String,
     /// For `apply`: the settings that the plan had, and no longer has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -47,7 +48,7 @@ pub struct Bundle {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Files {
+pub(super) struct Files {
     pub aws_credentials: Option<String>,
     pub certificate: String,
     pub tls_key: String,
@@ -55,7 +56,7 @@ pub struct Files {
 }
 
 impl Bundle {
-    pub fn of(kit: &Kit, plan: &Plan, host: &str) -> Result<Bundle> {
+    pub(super) fn of(kit: &Kit, plan: &Plan, host: &str) -> Result<Bundle> {
         let bind = match host.parse::<IpAddr>() {
             Ok(address) if address.is_loopback() => host,
             Ok(IpAddr::V6(_)) => "::",
@@ -88,7 +89,7 @@ impl Bundle {
     }
 
     /// All settings, for a node with its files in `directory`.
-    pub fn settings_in(&self, directory: &Path, default_data: &Path) -> Texts {
+    pub(crate) fn settings_in(&self, directory: &Path, default_data: &Path) -> Texts {
         let path = |name| directory.join(name).display().to_string();
         let paths = [
             ("dir", default_data.display().to_string()),

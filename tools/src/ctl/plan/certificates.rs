@@ -25,12 +25,12 @@ const CA_DAYS: u32 = 20 * 365;
 const NODE_DAYS: u32 = 2 * 365;
 
 /// The names of a node's certificate and key in the kit.
-pub fn files_of(host: &str) -> [String; 2] {
+pub(crate) fn files_of(host: &str) -> [String; 2] {
     ["crt", "key"].map(|extension| format!("{NODES}/{host}.{extension}"))
 }
 
 /// Checks what [`issue`] cannot make. Returns the user's files, by their names in the kit.
-pub fn check(options: &Changes, kit: &Kit, plan: &Plan) -> Result<Texts> {
+pub(super) fn check(options: &Changes, kit: &Kit, plan: &Plan) -> Result<Texts> {
     let Some(directory) = &options.certificates else {
         if !has_authority(kit) {
             let advice = "the kit has no ca.key, so give certificates with --certificates";
@@ -54,7 +54,7 @@ pub fn check(options: &Changes, kit: &Kit, plan: &Plan) -> Result<Texts> {
 }
 
 /// Issues each certificate that is missing, has expired or lacks a name.
-pub fn issue(kit: &Kit, plan: &Plan, renews_all: bool) -> Result<()> {
+pub(super) fn issue(kit: &Kit, plan: &Plan, renews_all: bool) -> Result<()> {
     if !has_authority(kit) {
         return Ok(());
     }
@@ -83,17 +83,17 @@ pub fn issue(kit: &Kit, plan: &Plan, renews_all: bool) -> Result<()> {
 }
 
 /// The last day of a node's certificate.
-pub fn expiry(kit: &Kit, host: &str) -> Result<String> {
+pub(super) fn expiry(kit: &Kit, host: &str) -> Result<String> {
     Ok(Validity::read(&kit.path(&files_of(host)[0]))?.last_day)
 }
 
-pub struct Validity {
+pub(super) struct Validity {
     pub begins_unix_s: i64,
     pub last_day: String,
 }
 
 impl Validity {
-    pub fn read(path: &Path) -> Result<Validity> {
+    pub(super) fn read(path: &Path) -> Result<Validity> {
         let chain = read_certificates(path)?;
         let Fields { begins_unix_s, expires_unix_s, .. } =
             Fields::of(&chain[0]).context("a certificate is damaged")?;
@@ -101,7 +101,7 @@ impl Validity {
         Ok(Validity { begins_unix_s, last_day: end.strftime("%F").to_string() })
     }
 
-    pub fn of_pem(text: &str) -> Result<Validity> {
+    pub(crate) fn of_pem(text: &str) -> Result<Validity> {
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(&file, text)?;
         Validity::read(file.path())

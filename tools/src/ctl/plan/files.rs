@@ -12,26 +12,26 @@ use storage::archive::s3::read_text;
 use tempfile::NamedTempFile;
 
 /// The text, without a byte order mark or surrounding white space.
-pub fn read(path: &Path) -> Result<String> {
+pub(super) fn read(path: &Path) -> Result<String> {
     read_text(path).map_err(Error::msg)
 }
 
-pub fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T> {
+pub(crate) fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T> {
     parse_toml(&read(path)?).with_context(|| path.display().to_string())
 }
 
 /// The error quotes no line, since that may hold a secret.
-pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T> {
+pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T> {
     toml::from_str(text).map_err(|error| anyhow!(toml_fault(text, &error)))
 }
 
-pub fn create_directory(path: &Path) -> Result<()> {
+pub(crate) fn create_directory(path: &Path) -> Result<()> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
     created.with_context(|| format!("cannot create {}", path.display()))
 }
 
 /// Leaves an existing file as it is.
-pub fn create(path: &Path, make: impl FnOnce() -> Result<String>) -> Result<()> {
+pub(super) fn create(path: &Path, make: impl FnOnce() -> Result<String>) -> Result<()> {
     if path.exists() {
         return Ok(());
     }
@@ -39,12 +39,12 @@ pub fn create(path: &Path, make: impl FnOnce() -> Result<String>) -> Result<()> 
 }
 
 /// For a file that can be made again.
-pub fn replace(path: &Path, text: &str) -> Result<()> {
+pub(super) fn replace(path: &Path, text: &str) -> Result<()> {
     write(path, text, |draft| Ok(draft.persist(path)?))
 }
 
 /// Keeps a file with other content under an [`unused_name`].
-pub fn supersede(path: &Path, text: &str) -> Result<()> {
+pub(crate) fn supersede(path: &Path, text: &str) -> Result<()> {
     if path.exists() {
         if read(path)? == text.trim() {
             return Ok(());
@@ -56,7 +56,7 @@ pub fn supersede(path: &Path, text: &str) -> Result<()> {
 }
 
 /// Moves a file, if it exists, to an [`unused_name`].
-pub fn set_aside(path: &Path) -> Result<()> {
+pub(crate) fn set_aside(path: &Path) -> Result<()> {
     if !path.exists() {
         return Ok(());
     }
@@ -64,7 +64,7 @@ pub fn set_aside(path: &Path) -> Result<()> {
 }
 
 /// `PATH.old-N`.
-pub fn unused_name(path: &Path) -> PathBuf {
+pub(crate) fn unused_name(path: &Path) -> PathBuf {
     let mut names = (1_u64..).map(|number| path.with_added_extension(format!("old-{number}")));
     names.find(|name| name.symlink_metadata().is_err()).expect("a directory is finite")
 }

@@ -17,10 +17,10 @@ use super::{certificates, files};
 use crate::ctl::client::{Link, Server, Value};
 use crate::ctl::status::Info;
 
-pub const PROFILE: &str = "profile.toml";
-pub const ON_CALL: &str = "on-call";
+pub(crate) const PROFILE: &str = "profile.toml";
+pub(crate) const ON_CALL: &str = "on-call";
 
-pub struct Folder {
+pub(crate) struct Folder {
     pub(super) path: PathBuf,
     pub(super) kit: Kit,
     pub(super) plan: Plan,
@@ -38,12 +38,12 @@ impl Folder {
     }
 
     /// The directory of the profile in use.
-    pub fn of_profile() -> Result<Option<Folder>> {
+    pub(crate) fn of_profile() -> Result<Option<Folder>> {
         profile::applied().map_or(Ok(None), |path| Folder::beside(&path))
     }
 
     /// As [`Folder::of_profile`], unless `--at` leads to a cluster that the plan does not describe.
-    pub fn for_server(server: &Server) -> Result<Option<Folder>> {
+    pub(crate) fn for_server(server: &Server) -> Result<Option<Folder>> {
         let is_planned = |folder: &Folder| {
             let port = folder.plan.config().map(|config| config.tls.port);
             port.is_ok_and(|port| folder.plan.addresses(port).contains(&server.address()))
@@ -53,7 +53,7 @@ impl Folder {
     }
 
     /// Records a change that a command has made to the cluster, if a profile has a kit for it.
-    pub fn update_for(
+    pub(crate) fn update_for(
         server: &Server,
         out: &mut impl Write,
         change: impl FnOnce(&mut Folder) -> Result<bool>,
@@ -72,25 +72,25 @@ impl Folder {
         Ok(())
     }
 
-    pub fn archive(&self) -> &str {
+    pub(crate) fn archive(&self) -> &str {
         &self.plan.archive
     }
 
-    pub fn password(&self) -> Result<String> {
+    pub(crate) fn password(&self) -> Result<String> {
         self.kit.read(PASSWORD)
     }
 
     /// These three return whether the kit has changed.
-    pub fn end_recovery(&mut self) -> Result<bool> {
+    pub(crate) fn end_recovery(&mut self) -> Result<bool> {
         Ok(self.plan.settings.remove(AWAITS_RESTORE).is_some())
     }
 
-    pub fn set_shards(&mut self, count: u64) -> Result<bool> {
+    pub(crate) fn set_shards(&mut self, count: u64) -> Result<bool> {
         let before = self.plan.settings.insert("shards".into(), count.to_string());
         Ok(before != Some(count.to_string()))
     }
 
-    pub fn set_token(&mut self, token: &str) -> Result<bool> {
+    pub(crate) fn set_token(&mut self, token: &str) -> Result<bool> {
         let has_changed = self.kit.read(TOKEN)? != token;
         files::supersede(&self.kit.path(TOKEN), token).map(|()| has_changed)
     }
@@ -144,7 +144,7 @@ impl Folder {
 
     /// What this kit would get wrong in a recovery, or in the replacement of a node. Anything that
     /// the server does not tell is left out.
-    pub fn faults(&self, server: &Server) -> Vec<String> {
+    pub(crate) fn faults(&self, server: &Server) -> Vec<String> {
         let mut faults = self.recovery_faults(server);
         faults.extend(self.password_fault(server));
         if self.has_current_token(server) == Some(false) {
@@ -188,7 +188,7 @@ impl Folder {
 
     /// Why the kit cannot read the archive. Only the nodes may have a role, or the archive's
     /// volume.
-    pub fn archive_fault(&self) -> Option<String> {
+    pub(crate) fn archive_fault(&self) -> Option<String> {
         let mut archive = self.plan.config().ok()?.archive;
         archive.location.clone_from(&self.plan.archive);
         let is_reachable = match self.plan.is_in_s3() {
@@ -204,7 +204,7 @@ impl Folder {
     }
 
     /// Fails unless the kit has the key that a node would switch to.
-    pub fn check_offered_key(&self, name: &str) -> Result<()> {
+    pub(crate) fn check_offered_key(&self, name: &str) -> Result<()> {
         anyhow::ensure!(
             self.has_key(name),
             "the nodes offer the key {name}, which kit/{DATA_KEY} lacks. The kit could not restore \
@@ -242,7 +242,7 @@ pub(super) fn encryption_by(key_file: &Path) -> Encryption {
 }
 
 /// A value of CONFIG GET.
-pub fn setting(server: &Server, name: &str) -> Option<String> {
+pub(crate) fn setting(server: &Server, name: &str) -> Option<String> {
     let reply = Link::open(server).and_then(|mut link| link.ask(&["CONFIG", "GET", name]));
     reply.and_then(Value::pair).and_then(|[_, value]| value.text()).ok()
 }

@@ -21,30 +21,30 @@ use storage::keys::wrapper::Wrapper;
 
 use super::{bundle, files, parse_host};
 
-pub const DIRECTORY: &str = "kit";
-pub const PLAN: &str = "plan.toml";
-pub const PASSWORD: &str = "password";
-pub const TOKEN: &str = "cluster-token";
-pub const DATA_KEY: &str = "data.key";
-pub const CREDENTIALS: &str = "aws-credentials";
-pub const CA_CERTIFICATE: &str = "ca.crt";
-pub const CA_KEY: &str = "ca.key";
+pub(super) const DIRECTORY: &str = "kit";
+pub(crate) const PLAN: &str = "plan.toml";
+pub(crate) const PASSWORD: &str = "password";
+pub(super) const TOKEN: &str = "cluster-token";
+pub(crate) const DATA_KEY: &str = "data.key";
+pub(crate) const CREDENTIALS: &str = "aws-credentials";
+pub(crate) const CA_CERTIFICATE: &str = "ca.crt";
+pub(crate) const CA_KEY: &str = "ca.key";
 /// The directory of the nodes' certificates and keys.
-pub const NODES: &str = "nodes";
+pub(super) const NODES: &str = "nodes";
 
-pub const ON_CALL_PASSWORD: &str = "on-call-password";
+pub(crate) const ON_CALL_PASSWORD: &str = "on-call-password";
 /// Exists while `apply` changes the cluster. It lists the settings that the operator has approved.
-pub const APPLYING: &str = "applying";
+pub(crate) const APPLYING: &str = "applying";
 /// A line with a host and a setting for each one that `apply` has yet to return to its default.
-pub const DROPPED: &str = "dropped-settings";
+pub(crate) const DROPPED: &str = "dropped-settings";
 /// The archives of planned standbys, which share the data key.
-pub const STANDBYS: &str = "standbys";
+pub(crate) const STANDBYS: &str = "standbys";
 
-pub const SECRETS: [&str; 3] = [PASSWORD, TOKEN, DATA_KEY];
+pub(crate) const SECRETS: [&str; 3] = [PASSWORD, TOKEN, DATA_KEY];
 
 /// The setting of a recovery that has not ended.
-pub const AWAITS_RESTORE: &str = "awaits-restore";
-pub const STANDBY_OF: &str = "standby-of";
+pub(crate) const AWAITS_RESTORE: &str = "awaits-restore";
+pub(crate) const STANDBY_OF: &str = "standby-of";
 
 /// A new plan records these, so that a later release's defaults do not change it.
 const DEFAULTS: [(&str, &str); 5] = [
@@ -61,13 +61,13 @@ const INSTRUCTIONS: &str = "\
 #     quoring-ctl plan NEW-HOST… --recover --archive UNUSED-URL
 ";
 
-pub struct Kit(pub PathBuf);
+pub(super) struct Kit(pub PathBuf);
 
-pub type Texts = BTreeMap<String, String>;
+pub(super) type Texts = BTreeMap<String, String>;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Plan {
+pub(super) struct Plan {
     pub hosts: BTreeSet<String>,
     pub shared_names: BTreeSet<String>,
     pub archive: String,
@@ -83,30 +83,30 @@ pub struct Plan {
 }
 
 /// The file with a secret's next value, while `apply` gives that to the cluster.
-pub fn pending(secret: &str) -> String {
+pub(super) fn pending(secret: &str) -> String {
     format!("{secret}.next")
 }
 
-pub fn new_secret() -> Result<String> {
+pub(crate) fn new_secret() -> Result<String> {
     Ok(hex(&random_bytes::<32>().map_err(Error::msg)?))
 }
 
 impl Kit {
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub(super) fn has(&self, name: &str) -> bool {
         self.path(name).exists()
     }
 
-    pub fn read(&self, name: &str) -> Result<String> {
+    pub(super) fn read(&self, name: &str) -> Result<String> {
         let text = files::read(&self.path(name))?;
         ensure!(!text.is_empty(), "{} is empty", self.path(name).display());
         Ok(text)
     }
 
-    pub fn load(&self) -> Result<Option<Plan>> {
+    pub(super) fn load(&self) -> Result<Option<Plan>> {
         if !self.has(PLAN) {
             return Ok(None);
         }
@@ -118,11 +118,11 @@ impl Kit {
         files::read_toml(&self.path(PLAN)).map(Some)
     }
 
-    pub fn save(&self, plan: &Plan) -> Result<()> {
+    pub(super) fn save(&self, plan: &Plan) -> Result<()> {
         files::supersede(&self.path(PLAN), &format!("{INSTRUCTIONS}\n{}", toml::to_string(plan)?))
     }
 
-    pub fn create_secrets(&self) -> Result<()> {
+    pub(crate) fn create_secrets(&self) -> Result<()> {
         files::create_directory(&self.path(NODES))?;
         // A copy may have lost its modes.
         std::fs::set_permissions(&self.0, Permissions::from_mode(0o700))?;
@@ -130,7 +130,7 @@ impl Kit {
     }
 
     /// People edit these files for a rotation, and a node would not start with a wrong one.
-    pub fn check_secrets(&self) -> Result<()> {
+    pub(crate) fn check_secrets(&self) -> Result<()> {
         id_of_token(&self.read(TOKEN)?).map_err(Error::msg).context(TOKEN)?;
         let key = Some(KeySource::File(self.path(DATA_KEY).display().to_string()));
         let wrapper = Wrapper::of(&Encryption { key, ..Encryption::default() });
@@ -139,7 +139,7 @@ impl Kit {
     }
 
     /// Returns the file to add to the kit, if any. It has only the one access key.
-    pub fn check_credentials(&self, plan: &Plan, given: Option<&Path>) -> Result<Texts> {
+    pub(crate) fn check_credentials(&self, plan: &Plan, given: Option<&Path>) -> Result<Texts> {
         let Some(path) = given else {
             let has_role = plan.config()?.archive.s3.instance_metadata != "no";
             ensure!(
@@ -162,12 +162,12 @@ impl Kit {
 }
 
 impl Plan {
-    pub fn new(archive: &str) -> Plan {
+    pub(super) fn new(archive: &str) -> Plan {
         let settings = DEFAULTS.map(|(name, value)| (name.into(), value.into())).into();
         Plan { archive: archive.into(), settings, ..Plan::default() }
     }
 
-    pub fn check(&self) -> Result<()> {
+    pub(super) fn check(&self) -> Result<()> {
         ensure!(!self.hosts.is_empty(), "name the machines: plan HOST… --archive URL");
         self.hosts.iter().chain(&self.shared_names).try_for_each(|it| parse_host(it).map(drop))?;
         ensure!(
@@ -209,12 +209,12 @@ impl Plan {
         Ok(())
     }
 
-    pub fn config(&self) -> Result<Config> {
+    pub(super) fn config(&self) -> Result<Config> {
         config_of(&self.settings)
     }
 
     /// HOST:PORT of each node.
-    pub fn addresses(&self, port: u16) -> Vec<String> {
+    pub(super) fn addresses(&self, port: u16) -> Vec<String> {
         let address = |host: &String| match host.contains(':') {
             true => format!("[{host}]:{port}"),
             false => format!("{host}:{port}"),
@@ -222,13 +222,13 @@ impl Plan {
         self.hosts.iter().map(address).collect()
     }
 
-    pub fn is_in_s3(&self) -> bool {
+    pub(crate) fn is_in_s3(&self) -> bool {
         self.archive.starts_with("s3://")
     }
 }
 
 /// Reads settings as the server does.
-pub fn config_of(values: &Texts) -> Result<Config> {
+pub(crate) fn config_of(values: &Texts) -> Result<Config> {
     let mut config = Config::default();
     let values = values.iter().map(|(name, value)| (name.clone(), value.clone().into_bytes()));
     settings::take_all(&mut config, values.collect()).map_err(Error::msg)?;
@@ -237,7 +237,7 @@ pub fn config_of(values: &Texts) -> Result<Config> {
 
 /// A value as CONFIG GET shows it. `None` if it is invalid, or if the server does not show it
 /// alone.
-pub fn read_as_server(name: &str, value: &str) -> Option<String> {
+pub(crate) fn read_as_server(name: &str, value: &str) -> Option<String> {
     let config = config_of(&[(name.into(), value.into())].into()).ok()?;
     let is_hidden = bundle::RESERVED.contains(&name);
     settings::find(name).filter(|_| !is_hidden).map(|setting| setting.shared_value(&config))

@@ -180,7 +180,7 @@ fn is_same(own: &str, planned: &OsString) -> bool {
 }
 
 impl Profile {
-    pub fn of(kit: &Kit, plan: &Plan) -> Result<Profile> {
+    pub(super) fn of(kit: &Kit, plan: &Plan) -> Result<Profile> {
         let file = |name| kit.has(name).then(|| Path::new(kit::DIRECTORY).join(name));
         let mut store = plan.settings.clone();
         store.retain(|name, _| STORE_SETTINGS.contains(&&**name));
@@ -196,7 +196,7 @@ impl Profile {
     }
 
     /// Keeps a user that the operator has put into an earlier profile.
-    pub fn with_login_of(self, earlier: Option<Profile>) -> Profile {
+    pub(crate) fn with_login_of(self, earlier: Option<Profile>) -> Profile {
         match earlier {
             Some(Profile { user: user @ Some(_), password_file, .. }) => {
                 Profile { user, password_file, ..self }
@@ -206,7 +206,7 @@ impl Profile {
     }
 
     /// Fills a directory with a profile that has none of the kit's other secrets.
-    pub fn write_for_on_call(kit: &Kit, plan: &Plan, directory: &Path) -> Result<()> {
+    pub(crate) fn write_for_on_call(kit: &Kit, plan: &Plan, directory: &Path) -> Result<()> {
         let profile = Profile {
             user: Some(ON_CALL.into()),
             password_file: Some(kit::PASSWORD.into()),
@@ -223,7 +223,7 @@ impl Profile {
     }
 
     /// Reads a profile, and resolves its relative paths.
-    pub fn load(path: &Path) -> Result<Profile> {
+    pub(super) fn load(path: &Path) -> Result<Profile> {
         let profile: Profile = files::read_toml(path)?;
         for name in profile.store.keys() {
             ensure!(
@@ -236,7 +236,7 @@ impl Profile {
     }
 
     /// Resolves the relative paths of a profile that is stored at `path`.
-    pub fn beside(self, path: &Path) -> Profile {
+    pub(crate) fn beside(self, path: &Path) -> Profile {
         let locate = |file: Option<PathBuf>| file.map(|file| path.with_file_name(file));
         Profile {
             password_file: locate(self.password_file),
@@ -248,7 +248,7 @@ impl Profile {
     }
 
     /// A server without an address. A login in the environment comes before the profile's.
-    pub fn login(&self) -> Result<Server> {
+    pub(super) fn login(&self) -> Result<Server> {
         let (user, password) = match (variable("QUORING_USER"), variable("QUORING_PASSWORD")) {
             (user, password @ Some(_)) => (user.or_else(|| self.user.clone()), password),
             (user, None) => {

@@ -11,14 +11,14 @@ use super::kit::{
     STANDBY_OF, STANDBYS,
 };
 
-pub struct Primary {
+pub(super) struct Primary {
     kit: Kit,
     plan: Plan,
 }
 
 impl Primary {
     /// `path` is the kit, or the plan's directory around it.
-    pub fn load(path: &Path) -> Result<Primary> {
+    pub(super) fn load(path: &Path) -> Result<Primary> {
         let inner = path.join(kit::DIRECTORY);
         let kit = Kit(if inner.is_dir() { inner } else { path.into() });
         let plan = kit.load()?.with_context(|| format!("{} is not a kit", path.display()))?;
@@ -26,7 +26,7 @@ impl Primary {
     }
 
     /// A plan without hosts, with the primary's settings.
-    pub fn plan_standby(&self, archive: &str) -> Result<Plan> {
+    pub(crate) fn plan_standby(&self, archive: &str) -> Result<Plan> {
         ensure!(archive != self.plan.archive, "a standby needs an unused --archive of its own");
         let mut settings = self.plan.settings.clone();
         settings.retain(|name, _| name != AWAITS_RESTORE && !name.starts_with("standby-"));
@@ -38,7 +38,7 @@ impl Primary {
         Ok(Plan { archive: archive.into(), settings, ..Plan::default() })
     }
 
-    pub fn check_follower(&self, plan: &Plan) -> Result<()> {
+    pub(crate) fn check_follower(&self, plan: &Plan) -> Result<()> {
         ensure!(
             plan.settings.get(STANDBY_OF) == Some(&self.plan.archive),
             "this directory has the plan of another cluster. Give the standby its own with --out"
@@ -47,7 +47,7 @@ impl Primary {
     }
 
     /// Copies the secrets into a new kit, except those that the command line gives.
-    pub fn share_secrets(
+    pub(crate) fn share_secrets(
         &self,
         kit: &Kit,
         plan: &Plan,

@@ -14,7 +14,7 @@ use super::bundle::Bundle;
 use super::files;
 use super::kit::{DATA_KEY, config_of};
 
-pub fn check(bundle: &Bundle) -> Result<()> {
+pub(super) fn check(bundle: &Bundle) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["install", "-", "--try-store"]).stdin(Stdio::piped());
     if let Some(text) = &bundle.files.aws_credentials {
@@ -29,7 +29,7 @@ pub fn check(bundle: &Bundle) -> Result<()> {
 }
 
 /// The child's part: lists, writes, reads and deletes.
-pub fn try_requests(bundle: &Bundle) -> Result<()> {
+pub(crate) fn try_requests(bundle: &Bundle) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
     let config = config_of(&bundle.settings_in(directory, directory))?;

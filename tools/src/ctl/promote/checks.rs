@@ -21,7 +21,7 @@ const COLD_KEY_BYTES: u64 = 50;
 
 /// What the checks of a planned switch have learned.
 #[derive(Default)]
-pub struct Checked {
+pub(super) struct Checked {
     /// The second of the primary's newest archived cut.
     pub newest_cut_s: i64,
     /// Only the primary's own attempt shows whether it can decrypt the standby's archive.
@@ -29,7 +29,7 @@ pub struct Checked {
 }
 
 /// Refuses a switch that would lose data or leave no standby, and prints differing settings.
-pub fn check_switch(
+pub(crate) fn check_switch(
     standby: &Database,
     primary: &Database,
     timeout: Duration,
@@ -94,7 +94,7 @@ fn newest_cut_s(primary: &Database, timeout: Duration) -> Result<i64> {
 }
 
 /// Describes a standby whose TEMPORARY indexes would not expire once it is promoted.
-pub fn temporary_indexes(standby: &[Info]) -> Option<&'static str> {
+pub(crate) fn temporary_indexes(standby: &[Info]) -> Option<&'static str> {
     let has_some = |info: &Info| info.number("search_temporary_indexes").unwrap_or(0) > 0;
     standby.iter().any(|it| it.is_spread() && has_some(it)).then_some(
         "the standby has a TEMPORARY search index, which never expires with spread leaders. Run \
@@ -104,7 +104,7 @@ pub fn temporary_indexes(standby: &[Info]) -> Option<&'static str> {
 
 /// Describes a standby that would evict keys, or refuse writes, once it is promoted. `primary` is
 /// empty if that is lost.
-pub fn memory_shortage(standby: &[Info], primary: &[Info]) -> Option<String> {
+pub(crate) fn memory_shortage(standby: &[Info], primary: &[Info]) -> Option<String> {
     let usage = |info: &Info| match info.is_spread() {
         true => ["used_memory_led", "maxmemory_led"].map(|it| info.number(it).unwrap_or(0)),
         false => ["used_memory_dataset", "maxmemory"].map(|it| info.number(it).unwrap_or(0)),

@@ -9,7 +9,7 @@ use crate::ctl::masters::Masters;
 use crate::ctl::status::Info;
 
 /// Connections stay open, since a round trip between regions adds to the pause of a switch.
-pub struct Database {
+pub(super) struct Database {
     pub server: Server,
     is_spread: bool,
     /// The first shard's leader comes first.
@@ -17,7 +17,7 @@ pub struct Database {
 }
 
 impl Database {
-    pub fn open(server: &Server) -> Result<Database> {
+    pub(super) fn open(server: &Server) -> Result<Database> {
         let info = Info::parse(&command(server, &["INFO", "replication", "standby"])?);
         let address = server.address();
         ensure!(
@@ -27,12 +27,15 @@ impl Database {
         Ok(Database { server: server.clone(), is_spread: info.is_spread(), links: Vec::new() })
     }
 
-    pub fn open_primary(standby: &Server, address: Option<&str>) -> Result<Option<Database>> {
+    pub(crate) fn open_primary(
+        standby: &Server,
+        address: Option<&str>,
+    ) -> Result<Option<Database>> {
         let open = |it| Database::open(&standby.at(it).context("--primary needs HOST:PORT")?);
         address.map(open).transpose()
     }
 
-    pub fn status(&mut self) -> Result<Status> {
+    pub(super) fn status(&mut self) -> Result<Status> {
         let mut links = std::mem::take(&mut self.links);
         if links.is_empty() {
             let mut leaders = match self.is_spread {
@@ -58,7 +61,7 @@ impl Database {
     }
 
     /// The INFO of each node that leads shards, or of the node that was named.
-    pub fn infos(&self) -> Result<Vec<Info>> {
+    pub(crate) fn infos(&self) -> Result<Vec<Info>> {
         let nodes = match self.is_spread {
             true => Masters::ask(&self.server)?,
             false => Masters::alone(&self.server),
@@ -70,7 +73,7 @@ impl Database {
             .collect()
     }
 
-    pub fn set_role(&mut self, role: &Role) -> Result<()> {
+    pub(crate) fn set_role(&mut self, role: &Role) -> Result<()> {
         let args = ["STANDBY", "SET", &serde_json::to_string(role)?];
         let reply = match self.links.first_mut() {
             Some(link) => link.ask(&args),

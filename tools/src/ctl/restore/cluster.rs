@@ -31,17 +31,17 @@ const FORM_WAIT: Duration = Duration::from_secs(30);
 /// These describe the new nodes and their archive, so their own configuration decides.
 const KEPT_SETTINGS: [&str; 3] = [ARCHIVE, "requirepass", "encryption-required"];
 
-pub fn awaits_init(server: &Server) -> Result<bool> {
+pub(crate) fn awaits_init(server: &Server) -> Result<bool> {
     Ok(RefusalKind::AwaitsCluster.is_in(&command(server, &["INFO", "server"])?))
 }
 
 /// The nodes refuse this if they find an existing cluster, or an archive with data.
-pub fn form(server: &Server, out: &mut impl Write) -> Result<()> {
+pub(crate) fn form(server: &Server, out: &mut impl Write) -> Result<()> {
     form_by(server, &["NODES", "INIT"], out)
 }
 
 /// Forms a cluster that serves no application until its restore ends.
-pub fn form_for_restore(server: &Server, out: &mut impl Write) -> Result<()> {
+pub(crate) fn form_for_restore(server: &Server, out: &mut impl Write) -> Result<()> {
     form_by(server, &["NODES", "INIT", "RESTORE"], out)
 }
 
@@ -69,13 +69,13 @@ fn form_by(server: &Server, order: &[&str], out: &mut impl Write) -> Result<()> 
     Ok(writeln!(out, "cluster     formed")?)
 }
 
-pub fn archived_settings(records: &Records) -> Result<ClusterSettings> {
+pub(crate) fn archived_settings(records: &Records) -> Result<ClusterSettings> {
     let record = records.get(Section::Settings, RECORD).map(|it| serde_json::from_slice(it));
     Ok(record.transpose()?.unwrap_or_default())
 }
 
 /// The longest time between two uploads of a source that takes writes.
-pub fn upload_period(records: &Records) -> Result<Duration> {
+pub(crate) fn upload_period(records: &Records) -> Result<Duration> {
     let record = records.get(Section::Settings, EVERY_RECORD);
     let recorded = record.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
     let shared = archived_settings(records)?.value("archive-every").map(parse_duration);
@@ -83,7 +83,7 @@ pub fn upload_period(records: &Records) -> Result<Duration> {
 }
 
 /// The new nodes keep their own password, which an outdated kit or file may have given them.
-pub fn check_password(
+pub(crate) fn check_password(
     records: &Records,
     server: &Server,
     has_yes_flag: bool,
@@ -112,7 +112,7 @@ pub fn check_password(
 
 /// Gives the old cluster's password to nodes that have none, and then runs `work`. Only its hash is
 /// known, so `default` has a second, random password for as long as this command needs one.
-pub fn with_password<W: Write>(
+pub(crate) fn with_password<W: Write>(
     records: &Records,
     target: &mut Failover,
     out: &mut W,
@@ -150,7 +150,11 @@ pub fn with_password<W: Write>(
     outcome
 }
 
-pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
+pub(crate) fn restore_system(
+    records: &Records,
+    server: &Server,
+    out: &mut impl Write,
+) -> Result<()> {
     let mut link = Link::open(server)?;
     let settings = archived_settings(records)?;
     // Tiering goes with the data even if only the old nodes' files named it.
@@ -190,7 +194,7 @@ pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) 
 }
 
 /// Returns false if the archive is failing.
-pub fn report_archive(server: &Server, out: &mut impl Write) -> Result<bool> {
+pub(crate) fn report_archive(server: &Server, out: &mut impl Write) -> Result<bool> {
     let info = Info::parse(&command(server, &["INFO", "archive"])?);
     let state = match info.text("archive_status") {
         Ok("failing") => format!("FAILS: {}", info.text("archive_last_error")?),

@@ -37,7 +37,7 @@ pub(in crate::ctl) struct Delivery<'a> {
 
 impl Delivery<'_> {
     /// Sends the keys through an unnamed RDB file.
-    pub fn send<'e, Keys: Iterator<Item = (u16, &'e Entry)>>(
+    pub(crate) fn send<'e, Keys: Iterator<Item = (u16, &'e Entry)>>(
         &mut self,
         keys: impl Fn() -> Keys,
         libraries: Option<&Records>,
@@ -95,7 +95,7 @@ pub(in crate::ctl) fn inspect(
 }
 
 /// For a dry run.
-pub fn list_keys<'e>(
+pub(crate) fn list_keys<'e>(
     mut keys: impl Iterator<Item = (u16, &'e Entry)>,
     out: &mut impl Write,
 ) -> Result<bool> {

@@ -9,11 +9,11 @@ use archive::plan::{Plan, Target};
 use archive::store::ObjectStore;
 
 /// The catalogue, without the bases that have proved damaged.
-pub struct Bases(pub Catalogue);
+pub(super) struct Bases(pub Catalogue);
 
 impl Bases {
     /// As [`Plan::find`].
-    pub fn find(
+    pub(super) fn find(
         &mut self,
         store: &dyn ObjectStore,
         target: &Target,
@@ -32,7 +32,7 @@ impl Bases {
 
     /// Drops a base after this error of a restore from it. Returns the error unless it reports a
     /// lost part of a base, and the log objects continue from an older base without a gap.
-    pub fn give_up(&mut self, name: &str, error: Error, out: &mut impl Write) -> Result<()> {
+    pub(crate) fn give_up(&mut self, name: &str, error: Error, out: &mut impl Write) -> Result<()> {
         let (text, Catalogue { bases, ranges, .. }) = (format!("{error:#}"), &mut self.0);
         let continues = |at: &usize| {
             let cuts = [at - 1, *at].map(|it| bases[it].from.number);

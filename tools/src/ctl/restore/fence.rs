@@ -22,7 +22,7 @@ use crate::ctl::wait::wait_until;
 const IDLE_SILENCE: Duration = Duration::from_secs(70);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub struct OldCluster<'a> {
+pub(super) struct OldCluster<'a> {
     store: &'a dyn ObjectStore,
     catalogue: &'a Catalogue,
     /// When the catalogue was read.
@@ -33,7 +33,7 @@ pub struct OldCluster<'a> {
 
 /// Warns that a sealed archive lacks its successor's writes. A recovery into `server` needs
 /// consent, unless the seal is its own.
-pub fn check_successor(
+pub(crate) fn check_successor(
     store: &dyn ObjectStore,
     server: Option<&Server>,
     has_yes_flag: bool,
@@ -62,7 +62,7 @@ fn archive_of(server: &Server) -> Result<String> {
 }
 
 impl<'a> OldCluster<'a> {
-    pub fn new(
+    pub(super) fn new(
         store: &'a dyn ObjectStore,
         (catalogue, read_at): (&'a Catalogue, Instant),
         records: &Records,
@@ -71,7 +71,7 @@ impl<'a> OldCluster<'a> {
         Ok(OldCluster { store, catalogue, read_at, period })
     }
 
-    pub fn fence(
+    pub(super) fn fence(
         &self,
         options: &Options,
         (cut, server): (u64, &Server),

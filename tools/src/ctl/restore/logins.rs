@@ -14,7 +14,7 @@ use engine::system::{Edit, Section};
 use crate::ctl::archive::fetcher::Fetcher;
 
 /// `first` is shard 0 as of `plan`.
-pub fn update(
+pub(super) fn update(
     fetcher: &Fetcher,
     catalogue: &Catalogue,
     plan: &Plan,

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 
 use crate::ctl::client::{Server, command};
 
-pub struct Placement {
+pub(crate) struct Placement {
     /// `together`, `spreading` or `spread`.
     pub leaders: String,
     pub replicas: usize,
@@ -14,7 +14,7 @@ pub struct Placement {
     pub shards: Vec<Shard>,
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub number: u64,
     pub zone: String,
     /// `full`, `drained` or `leaving`.
@@ -23,7 +23,7 @@ pub struct Node {
 }
 
 #[derive(Default)]
-pub struct Shard {
+pub(crate) struct Shard {
     pub number: u16,
     pub slots: String,
     pub leader: Option<u64>,
@@ -37,18 +37,18 @@ pub struct Shard {
 }
 
 /// The target state of a move.
-pub struct Goal {
+pub(crate) struct Goal {
     pub voters: Vec<u64>,
     pub leader: Option<u64>,
 }
 
 impl Placement {
-    pub fn fetch(server: &Server) -> Result<Placement> {
+    pub(crate) fn fetch(server: &Server) -> Result<Placement> {
         let shards = command(server, &["NODES", "SHARDS"])?;
         Placement::parse(&shards, &command(server, &["NODES"])?)
     }
 
-    pub fn parse(shards: &str, nodes: &str) -> Result<Placement> {
+    pub(crate) fn parse(shards: &str, nodes: &str) -> Result<Placement> {
         let head = shards.lines().next().unwrap_or_default();
         let node = |line: &str| {
             let number = number(line, "node").with_context(|| unexpected(line))?;
@@ -67,18 +67,18 @@ impl Placement {
         })
     }
 
-    pub fn node(&self, number: u64) -> Option<&Node> {
+    pub(crate) fn node(&self, number: u64) -> Option<&Node> {
         self.nodes.iter().find(|node| node.number == number)
     }
 
     /// The voters that a shard is to have. Shard 0 is on every node.
-    pub fn replicas_of(&self, shard: &Shard) -> usize {
+    pub(crate) fn replicas_of(&self, shard: &Shard) -> usize {
         let staying = self.nodes.iter().filter(|node| node.duty != "leaving").count();
         if shard.number == 0 { staying } else { self.replicas.min(staying) }
     }
 
     /// A shard's problems, in capitals to stand out.
-    pub fn problems(&self, shard: &Shard) -> Vec<String> {
+    pub(crate) fn problems(&self, shard: &Shard) -> Vec<String> {
         let is_up = |number: &&u64| self.node(**number).is_some_and(|node| node.is_up);
         let (up, wanted) = (shard.voters.iter().filter(is_up).count(), self.replicas_of(shard));
         let leaderless = shard.leader.is_none().then(|| "NO LEADER".into());
@@ -91,7 +91,7 @@ impl Placement {
 
 impl Shard {
     /// A line of NODES SHARDS, or of NODES BALANCE PLAN.
-    pub fn parse(line: &str) -> Result<Shard> {
+    pub(crate) fn parse(line: &str) -> Result<Shard> {
         let node = |name| number(line, name).filter(|node| *node != 0);
         let nodes = |name| -> Vec<u64> {
             let list = field(line, name).unwrap_or_default();
@@ -112,12 +112,12 @@ impl Shard {
         })
     }
 
-    pub fn is_on(&self, node: u64) -> bool {
+    pub(crate) fn is_on(&self, node: u64) -> bool {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
 
     /// Describes the remaining steps of the shard's move.
-    pub fn describe_move(&self) -> Option<String> {
+    pub(crate) fn describe_move(&self) -> Option<String> {
         let goal = self.goal.as_ref()?;
         let difference =
             |these: &[u64], those: &[u64]| list(these.iter().filter(|node| !those.contains(node)));
@@ -133,15 +133,15 @@ impl Shard {
 }
 
 /// Joins the numbers with commas.
-pub fn list(numbers: impl IntoIterator<Item = impl ToString>) -> String {
+pub(crate) fn list(numbers: impl IntoIterator<Item = impl ToString>) -> String {
     numbers.into_iter().map(|number| number.to_string()).collect::<Vec<_>>().join(",")
 }
 
-pub fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+pub(crate) fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     line.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
-pub fn number(line: &str, name: &str) -> Option<u64> {
+pub(crate) fn number(line: &str, name: &str) -> Option<u64> {
     field(line, name)?.parse().ok()
 }
 
@@ -151,7 +151,7 @@ fn unexpected(line: &str) -> String {
 
 /// Node 3 is down, node 1 leaves, node 2 is drained. Shard 1 moves, and shard 2 has no leader.
 #[cfg(test)]
-pub fn troubled() -> Placement {
+pub(crate) fn troubled() -> Placement {
     let shards = "leaders=spread replicas=2 balance=on\r\n\
         node=1 zone=a\r\nnode=2 zone=b\r\nnode=3 zone=\r\nnode=4 zone=a\r\n\
         shard=0 slots=0-5461 leader=2 voters=1,2,3,4 learners= keys=1 bytes=1024 load=5\r\n\

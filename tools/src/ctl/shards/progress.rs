@@ -6,7 +6,7 @@ use crate::ctl::status::Info;
 /// Maximum shards listed in one line.
 const LISTED_MAX: usize = 8;
 
-pub fn pending_spread(placement: &Placement, replicas: Option<u8>) -> Option<String> {
+pub(crate) fn pending_spread(placement: &Placement, replicas: Option<u8>) -> Option<String> {
     let is_applied = replicas.is_none_or(|count| usize::from(count) == placement.replicas);
     if placement.leaders != "spread" || !is_applied {
         return Some("the cluster changes over".into());
@@ -22,7 +22,7 @@ pub fn pending_spread(placement: &Placement, replicas: Option<u8>) -> Option<Str
     join(placement, causes)
 }
 
-pub fn pending_drain(placement: &Placement, node: u64) -> Option<String> {
+pub(crate) fn pending_drain(placement: &Placement, node: u64) -> Option<String> {
     if placement.node(node)?.duty == "full" {
         return Some(format!("node {node} is not marked as drained"));
     }
@@ -40,7 +40,7 @@ pub fn pending_drain(placement: &Placement, node: u64) -> Option<String> {
     join(placement, causes)
 }
 
-pub fn pending_removal(placement: &Placement, node: u64) -> Option<String> {
+pub(crate) fn pending_removal(placement: &Placement, node: u64) -> Option<String> {
     if placement.node(node)?.duty != "leaving" {
         return Some(format!("node {node} is not marked as leaving"));
     }
@@ -54,14 +54,14 @@ pub fn pending_removal(placement: &Placement, node: u64) -> Option<String> {
 }
 
 /// Whether the replica has moved or, if `from` is `None`, the leadership.
-pub fn has_moved(shard: &Shard, from: Option<u64>, to: u64) -> bool {
+pub(crate) fn has_moved(shard: &Shard, from: Option<u64>, to: u64) -> bool {
     match from {
         Some(from) => shard.voters.contains(&to) && !shard.is_on(from) && shard.leader.is_some(),
         None => shard.leader == Some(to),
     }
 }
 
-pub fn pending_move(shard: &Shard) -> String {
+pub(crate) fn pending_move(shard: &Shard) -> String {
     let step = match shard.leader {
         Some(_) => shard.describe_move().unwrap_or("its report".into()),
         None => "no leader".into(),
@@ -70,7 +70,7 @@ pub fn pending_move(shard: &Shard) -> String {
 }
 
 /// A new replica waits until the archive has reached its log.
-pub fn with_archive(causes: String, info: &Info) -> String {
+pub(crate) fn with_archive(causes: String, info: &Info) -> String {
     match info.text("archive_last_error") {
         Ok("") | Err(_) => causes,
         Ok(error) => format!("{causes}; moves of replicas wait for the archive: {error}"),

@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::placement::{Node, Placement, Shard, list};
 use crate::ctl::status::bytes;
 
-pub fn write_placement(placement: &Placement, out: &mut impl Write) -> Result<()> {
+pub(crate) fn write_placement(placement: &Placement, out: &mut impl Write) -> Result<()> {
     let Placement { leaders, replicas, shards, nodes, .. } = placement;
     let balance = if placement.is_balanced { "on" } else { "off" };
     writeln!(out, "leaders {leaders}, replicas {replicas}, balance {balance}\n")?;
@@ -25,7 +25,7 @@ pub fn write_placement(placement: &Placement, out: &mut impl Write) -> Result<()
     Ok(())
 }
 
-pub fn write_plan(plan: &[Shard], out: &mut impl Write) -> Result<()> {
+pub(crate) fn write_plan(plan: &[Shard], out: &mut impl Write) -> Result<()> {
     if plan.is_empty() {
         return Ok(writeln!(out, "the balancer has nothing to move")?);
     }

@@ -3,7 +3,7 @@
 use super::{Info, bytes};
 
 /// Labels and texts. `None` for a node without tiering and without value files.
-pub fn describe(info: &Info) -> Option<[(&'static str, String); 5]> {
+pub(crate) fn describe(info: &Info) -> Option<[(&'static str, String); 5]> {
     let number = |name: &str| info.number(&format!("tiered_{name}")).unwrap_or(0);
     let [hits, misses, reads, read_us] =
         ["ram_hits", "ram_misses", "reads", "read_usec"].map(|name| number(name) as f64);

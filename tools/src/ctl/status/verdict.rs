@@ -28,7 +28,7 @@ const COLUMNS: [&str; 11] = [
 ];
 
 #[derive(Serialize)]
-pub struct Verdict {
+pub(super) struct Verdict {
     pub health: Health,
     cluster: Snapshot,
     /// The INFO of the leader, or else of the best connected node.
@@ -38,7 +38,7 @@ pub struct Verdict {
 
 impl Verdict {
     /// Asks all members. With a profile, it also compares the kit with the cluster.
-    pub fn of(server: &Server) -> Result<Verdict> {
+    pub(super) fn of(server: &Server) -> Result<Verdict> {
         let mut nodes = Nodes::open(server.clone(), &[])?;
         // The first round finds the members, and the second takes the leader's view of them.
         for _ in 0..2 {
@@ -57,7 +57,7 @@ impl Verdict {
         Ok(Verdict { health, cluster, source: nodes.source_info().cloned() })
     }
 
-    pub fn print(&self, out: &mut impl Write) -> Result<()> {
+    pub(super) fn print(&self, out: &mut impl Write) -> Result<()> {
         let rows = self.cluster.nodes.iter().map(row);
         let rows = Vec::from_iter([COLUMNS.map(String::from)].into_iter().chain(rows));
         let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);

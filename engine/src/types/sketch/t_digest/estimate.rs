@@ -3,7 +3,7 @@
 use super::{Centroid, WEIGHT, blend, extremes, flushed};
 use crate::types::sketch::Sketch;
 
-pub struct Distribution {
+pub(crate) struct Distribution {
     pub min: f64,
     pub max: f64,
     pub total: f64,
@@ -29,7 +29,7 @@ impl Point {
 }
 
 impl Distribution {
-    pub fn of(digest: &Sketch) -> Distribution {
+    pub(crate) fn of(digest: &Sketch) -> Distribution {
         let (fields, centroids) = flushed(digest);
         let points = centroids.into_iter().scan(0.0, |sum, Centroid { mean, weight }| {
             Some(Point { mean, weight, before: std::mem::replace(sum, *sum + weight) })
@@ -39,7 +39,7 @@ impl Distribution {
     }
 
     /// The value with the weight `rank` below it. NaN if the digest is empty.
-    pub fn value_at(&self, rank: f64) -> f64 {
+    pub(crate) fn value_at(&self, rank: f64) -> f64 {
         let [left, right] = self.around(self.points.partition_point(|it| it.ranks()[1] <= rank));
         let (past, ahead) = (rank - left.ranks()[1], right.ranks()[0] - rank);
         // This order of operations gives the digits that Redis has.
@@ -55,7 +55,7 @@ impl Distribution {
     }
 
     /// The weight below a value, plus half of the weight at it.
-    pub fn rank_of(&self, value: f64) -> f64 {
+    pub(crate) fn rank_of(&self, value: f64) -> f64 {
         let [left, right] = self.around(self.points.partition_point(|it| it.mean < value));
         let [last, _] = self.around(self.points.partition_point(|it| it.mean <= value));
         let (start, span) = (left.ranks()[1], right.ranks()[0] - left.ranks()[1]);
@@ -71,7 +71,7 @@ impl Distribution {
     }
 
     /// The mean of the values between two quantiles. NaN if the digest is empty.
-    pub fn trimmed_mean(&self, low: f64, high: f64) -> f64 {
+    pub(crate) fn trimmed_mean(&self, low: f64, high: f64) -> f64 {
         let (start, end) = ((low * self.total).floor(), (high * self.total).ceil());
         let inside = |it: &Point| (end.min(it.before + it.weight) - start.max(it.before)).max(0.0);
         let sum =

@@ -8,7 +8,7 @@ use crate::config::archive::{
     duration_text, parse_duration, parse_instance_metadata, parse_sse, parse_upload_concurrency,
 };
 
-pub static ARCHIVE: &[Setting] = &[
+pub(super) static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive",
         "DIRECTORY|s3://BUCKET/PREFIX",

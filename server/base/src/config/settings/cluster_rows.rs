@@ -13,7 +13,7 @@ use crate::limits::{
     ELECTION_TIMEOUT_MS_MIN,
 };
 
-pub static CLUSTERS: &[Setting] = &[
+pub(crate) static CLUSTERS: &[Setting] = &[
     Setting::new(
         "cluster-token",
         "SECRET",
@@ -205,7 +205,7 @@ pub static CLUSTERS: &[Setting] = &[
     .changes(Always),
 ];
 
-pub static DISCOVERY: &[Setting] = &[
+pub(super) static DISCOVERY: &[Setting] = &[
     Setting::new(
         "cluster-enabled",
         "yes|no",

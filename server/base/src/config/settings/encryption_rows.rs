@@ -6,7 +6,7 @@ use super::values::{put, switch, yes_no};
 use crate::config::archive::{duration_text, parse_duration, parse_instance_metadata};
 use crate::config::encryption::KeySource;
 
-pub static ENCRYPTION: &[Setting] = &[
+pub(super) static ENCRYPTION: &[Setting] = &[
     Setting::new(
         "encryption-key",
         "SOURCE",

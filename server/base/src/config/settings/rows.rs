@@ -23,7 +23,7 @@ use crate::limits::{CORES_MAX, KEEPALIVE_S_MAX, LOG_WRITES_IN_FLIGHT_MAX};
 /// Redis allows more samples, but one eviction would then stall the event loop.
 const SAMPLES_MAX: i64 = 1024;
 
-pub static TOPICS: &[(&str, &[Setting])] = &[
+pub(crate) static TOPICS: &[(&str, &[Setting])] = &[
     ("The server", SERVER),
     ("Cores", CORES),
     ("Clients", CLIENTS),
@@ -598,7 +598,7 @@ const fn stale_data(name: &'static str) -> Setting {
     .changes_everywhere()
 }
 
-pub static CORES: &[Setting] = &[
+pub(super) static CORES: &[Setting] = &[
     Setting::new(
         "cores",
         "COUNT",
@@ -664,7 +664,7 @@ pub static CORES: &[Setting] = &[
     ),
 ];
 
-pub static TOKENS: &[Setting] = &[
+pub(super) static TOKENS: &[Setting] = &[
     Setting::new(
         "token-issuers-file",
         "FILE",

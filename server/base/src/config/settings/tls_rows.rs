@@ -7,7 +7,7 @@ use super::row::Set::Text;
 use super::row::Setting;
 use super::values::{number, put, switch, word, yes_no};
 
-pub static TLS: &[Setting] = &[
+pub(super) static TLS: &[Setting] = &[
     Setting::new(
         "tls-port",
         "PORT",

@@ -9,15 +9,15 @@ use crate::config::memory_text::parse_memory;
 use crate::limits::SEGMENT_BYTES_MOST;
 
 /// Why a value was rejected, in Redis's words.
-pub type SetError = String;
+pub(crate) type SetError = String;
 
 /// Stores a successfully parsed value.
-pub fn put<T>(target: &mut T, value: Result<T, SetError>) -> Result<(), SetError> {
+pub(super) fn put<T>(target: &mut T, value: Result<T, SetError>) -> Result<(), SetError> {
     *target = value?;
     Ok(())
 }
 
-pub fn number<T: TryFrom<i64>>(value: &str, min: i64, max: i64) -> Result<T, SetError> {
+pub(super) fn number<T: TryFrom<i64>>(value: &str, min: i64, max: i64) -> Result<T, SetError> {
     let parsed = engine::number::parse_i64(value.trim().as_bytes())
         .ok_or("argument couldn't be parsed into an integer")?;
     if !(min..=max).contains(&parsed) {
@@ -27,7 +27,7 @@ pub fn number<T: TryFrom<i64>>(value: &str, min: i64, max: i64) -> Result<T, Set
 }
 
 /// A size with a unit, as Redis takes it.
-pub fn memory<T: TryFrom<u64>>(value: &str, min: u64, max: u64) -> Result<T, SetError> {
+pub(super) fn memory<T: TryFrom<u64>>(value: &str, min: u64, max: u64) -> Result<T, SetError> {
     let bytes = parse_memory(value).ok_or("argument must be a memory value")?;
     if !(min..=max).contains(&bytes) {
         return Err(format!("argument must be between {min} and {max} inclusive"));
@@ -35,7 +35,7 @@ pub fn memory<T: TryFrom<u64>>(value: &str, min: u64, max: u64) -> Result<T, Set
     T::try_from(bytes).map_err(|_| "argument must be a memory value".into())
 }
 
-pub fn switch(value: &str) -> Result<bool, SetError> {
+pub(super) fn switch(value: &str) -> Result<bool, SetError> {
     match value.to_ascii_lowercase().as_str() {
         "yes" => Ok(true),
         "no" => Ok(false),
@@ -43,7 +43,7 @@ pub fn switch(value: &str) -> Result<bool, SetError> {
     }
 }
 
-pub fn grants_channels(value: &str) -> Result<bool, String> {
+pub(super) fn grants_channels(value: &str) -> Result<bool, String> {
     match value.to_ascii_lowercase().as_str() {
         "allchannels" => Ok(true),
         "resetchannels" => Ok(false),
@@ -51,11 +51,11 @@ pub fn grants_channels(value: &str) -> Result<bool, String> {
     }
 }
 
-pub fn yes_no(value: bool) -> String {
+pub(crate) fn yes_no(value: bool) -> String {
     if value { "yes" } else { "no" }.into()
 }
 
-pub fn word<T: ValueEnum>(value: &str) -> Result<T, SetError> {
+pub(super) fn word<T: ValueEnum>(value: &str) -> Result<T, SetError> {
     T::from_str(value, true).map_err(|_| {
         let values = T::value_variants().iter().filter_map(ValueEnum::to_possible_value);
         let names: Vec<String> = values.map(|value| value.get_name().to_owned()).collect();
@@ -65,7 +65,7 @@ pub fn word<T: ValueEnum>(value: &str) -> Result<T, SetError> {
 
 /// Parses a Redis `bind` list of addresses or host names. `*` means all interfaces, and a `-`
 /// prefix marks an optional address.
-pub fn addresses(text: &str) -> Result<Vec<IpAddr>, SetError> {
+pub(super) fn addresses(text: &str) -> Result<Vec<IpAddr>, SetError> {
     let can_bind = |address: IpAddr| std::net::UdpSocket::bind((address, 0)).is_ok();
     let mut addresses = Vec::new();
     for word in text.split_whitespace() {
@@ -95,7 +95,7 @@ pub fn addresses(text: &str) -> Result<Vec<IpAddr>, SetError> {
 }
 
 /// Returns the segment size, and whether to size segments to the volume instead.
-pub fn segment_bytes(bytes: u64) -> Result<(u64, bool), SetError> {
+pub(super) fn segment_bytes(bytes: u64) -> Result<(u64, bool), SetError> {
     match bytes {
         0 => Ok((SEGMENT_BYTES_MOST, true)),
         bytes if bytes >= 64 << 10 && bytes.is_multiple_of(4096) => Ok((bytes, false)),
@@ -103,7 +103,7 @@ pub fn segment_bytes(bytes: u64) -> Result<(u64, bool), SetError> {
     }
 }
 
-pub fn percentiles(text: &str) -> Result<Vec<f64>, SetError> {
+pub(super) fn percentiles(text: &str) -> Result<Vec<f64>, SetError> {
     const WHAT: &str = "latency-tracking-info-percentiles parameters";
     let percentile = |word: &str| match word.parse::<f64>() {
         Ok(percent) if (0.0..=100.0).contains(&percent) => Ok(percent),
@@ -113,7 +113,7 @@ pub fn percentiles(text: &str) -> Result<Vec<f64>, SetError> {
     text.split_whitespace().map(percentile).collect()
 }
 
-pub fn classes(letters: &str) -> Result<Classes, String> {
+pub(super) fn classes(letters: &str) -> Result<Classes, String> {
     Classes::parse(letters.as_bytes())
         .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
 }

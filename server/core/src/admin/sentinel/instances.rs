@@ -13,26 +13,26 @@ use crate::replica::members::topology::{Endpoint, Topology};
 type Fields<'a> = [(&'a str, &'a dyn Display)];
 
 /// A cluster whose leader is known.
-pub struct MonitoredMaster<'a> {
+pub(super) struct MonitoredMaster<'a> {
     pub master: &'a Endpoint,
     topology: &'a Topology,
     config: &'a Config,
 }
 
 impl<'a> MonitoredMaster<'a> {
-    pub fn of(config: &'a Config, topology: &'a Topology) -> Option<MonitoredMaster<'a>> {
+    pub(super) fn of(config: &'a Config, topology: &'a Topology) -> Option<MonitoredMaster<'a>> {
         Some(MonitoredMaster { master: topology.leader.as_ref()?, topology, config })
     }
 
-    pub fn is_master_up(&self) -> bool {
+    pub(crate) fn is_master_up(&self) -> bool {
         self.topology.is_led && self.master.is_up
     }
 
-    pub fn replicas(&self) -> impl Iterator<Item = &Endpoint> {
+    pub(super) fn replicas(&self) -> impl Iterator<Item = &Endpoint> {
         self.topology.beside(self.master)
     }
 
-    pub fn write_master(&self, reply: &mut Reply<'_>) {
+    pub(crate) fn write_master(&self, reply: &mut Reply<'_>) {
         let fields: &Fields<'_> = &[
             ("info-refresh", &0),
             ("role-reported", &"master"),
@@ -48,7 +48,7 @@ impl<'a> MonitoredMaster<'a> {
         self.write_instance(reply, "master", &self.config.discovery.master_name, &master, fields);
     }
 
-    pub fn write_replicas(&self, reply: &mut Reply<'_>, priority_of: impl Fn(NodeId) -> u8) {
+    pub(crate) fn write_replicas(&self, reply: &mut Reply<'_>, priority_of: impl Fn(NodeId) -> u8) {
         reply.array(self.replicas().count());
         for replica in self.replicas() {
             let link = if replica.is_up && self.is_master_up() { "ok" } else { "err" };
@@ -69,7 +69,7 @@ impl<'a> MonitoredMaster<'a> {
         }
     }
 
-    pub fn write_sentinels(&self, reply: &mut Reply<'_>) {
+    pub(crate) fn write_sentinels(&self, reply: &mut Reply<'_>) {
         let fields: &Fields<'_> =
             &[("last-hello-message", &0), ("voted-leader", &"?"), ("voted-leader-epoch", &0)];
         reply.array(self.sentinels().count());
@@ -79,7 +79,7 @@ impl<'a> MonitoredMaster<'a> {
         }
     }
 
-    pub fn check_quorum(&self) -> Result<String, CommandError> {
+    pub(crate) fn check_quorum(&self) -> Result<String, CommandError> {
         let usable = 1 + self.sentinels().filter(|peer| peer.is_up).count();
         match self.topology.has_majority {
             true => Ok(format!(
@@ -93,7 +93,7 @@ impl<'a> MonitoredMaster<'a> {
     }
 
     /// The master's line of INFO.
-    pub fn info(&self) -> String {
+    pub(super) fn info(&self) -> String {
         format!(
             "master0:name={},status={},address={}:{},slaves={},sentinels={}\r\n",
             self.config.discovery.master_name,

@@ -15,7 +15,7 @@ pub(crate) struct CopyRecord {
 
 impl CopyRecord {
     /// Ignores a record that has come from another cluster, as through a restore.
-    pub fn of(context: &Context) -> Option<CopyRecord> {
+    pub(crate) fn of(context: &Context) -> Option<CopyRecord> {
         let record = context.system.released.get(Section::Settings, COPY_RECORD)?;
         let (cluster, rest) = str::from_utf8(record).ok()?.split_once(' ')?;
         let (founder, copy_id) = rest.split_once(' ')?;
@@ -23,13 +23,13 @@ impl CopyRecord {
         (u128::from_str_radix(cluster, 16) == Ok(context.public_id())).then_some(record)
     }
 
-    pub fn encode(context: &Context) -> String {
+    pub(crate) fn encode(context: &Context) -> String {
         let copy_id = &context.config.archive.policy.copy_id;
         format!("{:x} {} {copy_id}", context.public_id(), context.node.node)
     }
 
     /// Whether the founder's file has changed since, as by `quoring-ctl moved`.
-    pub fn is_outdated(&self, context: &Context) -> bool {
+    pub(crate) fn is_outdated(&self, context: &Context) -> bool {
         self.founder == context.node.node && self.copy_id != context.config.archive.policy.copy_id
     }
 }

@@ -49,18 +49,18 @@ pub(crate) struct KeptInput {
 }
 
 impl KeptInput {
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.traces.clear();
         self.boundaries.clear();
         self.bytes = Vec::new();
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         alloc_size(self.bytes.capacity())
     }
 
     /// Drops the input before the last boundary whose replies have left.
-    pub fn trim(&mut self, sent_segments: u64) {
+    pub(crate) fn trim(&mut self, sent_segments: u64) {
         let passed = self.boundaries.iter().take_while(|it| it.segment_count <= sent_segments);
         let Some(last) = passed.count().checked_sub(1).filter(|last| *last > 0) else { return };
         let Boundary { offset, count, .. } = self.boundaries[last];

@@ -11,7 +11,7 @@ use super::{Hold, Replies};
 pub(super) const CRLF_BYTES: usize = 2;
 
 /// Takes all but the last line end out of a whole reply of `bytes_min` or more, without a copy.
-pub fn take_long_body(reply: &mut Vec<u8>, bytes_min: usize) -> Option<SharedBytes> {
+pub(crate) fn take_long_body(reply: &mut Vec<u8>, bytes_min: usize) -> Option<SharedBytes> {
     if reply.len() < bytes_min.max(CRLF_BYTES + 1) {
         return None;
     }
@@ -30,7 +30,7 @@ pub(super) struct SharedStrings {
 
 impl Replies {
     /// Attaches a string to the most recent reply.
-    pub fn share_last(&mut self, bytes: SharedBytes) {
+    pub(crate) fn share_last(&mut self, bytes: SharedBytes) {
         self.shared_bytes += bytes.len();
         let strings = self.shared_strings.get_or_insert_default();
         match self.held.len().checked_sub(1) {
@@ -43,7 +43,7 @@ impl Replies {
     }
 
     /// Attaches a string to the upcoming answer with this ticket.
-    pub fn share_answer(&mut self, ticket: u64, bytes: SharedBytes) {
+    pub(crate) fn share_answer(&mut self, ticket: u64, bytes: SharedBytes) {
         let slot = self.search_order().find(|slot| self.held[*slot].awaits(ticket));
         if let Some(slot) = slot.filter(|slot| !self.held[*slot].is_silent) {
             self.answer_size_estimate = self.answer_size_estimate.max(Some(bytes.len()));
@@ -57,12 +57,12 @@ impl Replies {
 
     /// Whether what is ready has to be taken by [`Replies::take_spliced`].
     #[inline]
-    pub fn is_spliced(&self) -> bool {
+    pub(crate) fn is_spliced(&self) -> bool {
         self.shared_strings.as_ref().is_some_and(|strings| !strings.ready.is_empty())
     }
 
     /// As [`Replies::take_ready`], with the strings.
-    pub fn take_spliced(&mut self) -> Option<Spliced> {
+    pub(crate) fn take_spliced(&mut self) -> Option<Spliced> {
         let buffer = self.take_buffer()?;
         let spliced = self.splice(buffer);
         self.sending_bytes = spliced.len();

@@ -28,7 +28,7 @@ impl Replies {
     }
 
     /// Replaces each reply that has not left by an error. Returns how many there were.
-    pub fn replace_all(&mut self, error: &str) -> usize {
+    pub(crate) fn replace_all(&mut self, error: &str) -> usize {
         let mut count = self.awaited_replies();
         while !self.held.is_empty() {
             self.pop_segment();

@@ -40,7 +40,7 @@ pub(super) struct Finding {
 }
 
 impl Ledger {
-    pub fn new(first_id: u64, first_count: u64, term: Term) -> Ledger {
+    pub(crate) fn new(first_id: u64, first_count: u64, term: Term) -> Ledger {
         Ledger {
             first_id,
             first_count,
@@ -56,22 +56,22 @@ impl Ledger {
 
     /// The id of the command that follows this many of the tunnel's queue.
     #[inline]
-    pub fn id_after(&self, count: u64) -> u64 {
+    pub(crate) fn id_after(&self, count: u64) -> u64 {
         self.first_id + (count - self.first_count)
     }
 
     /// Whether the commands before this id have all been numbered.
-    pub fn has_numbered(&self, end_id: u64) -> bool {
+    pub(crate) fn has_numbered(&self, end_id: u64) -> bool {
         end_id - self.first_id <= NUMBER_COUNT
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.reply_bytes + self.outcomes.capacity() * size_of::<Outcome<Box<[u8]>>>()
     }
 
     /// Keeps an outcome, unless its command precedes `unanswered_id`.
     #[inline]
-    pub fn add(&mut self, outcome: Outcome<&[u8]>, unanswered_id: u64) {
+    pub(crate) fn add(&mut self, outcome: Outcome<&[u8]>, unanswered_id: u64) {
         if outcome.id < unanswered_id {
             return;
         }
@@ -83,7 +83,7 @@ impl Ledger {
     }
 
     #[inline]
-    pub fn forget_before(&mut self, id: u64) {
+    pub(crate) fn forget_before(&mut self, id: u64) {
         while let Some(first) = self.outcomes.pop_front_if(|first| first.id < id) {
             self.reply_bytes -= first.reply.map_or(0, |reply| reply.len());
         }

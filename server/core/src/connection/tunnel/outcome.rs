@@ -60,19 +60,19 @@ pub(crate) struct Label(pub u64);
 impl Label {
     /// The label that a forwarded command carries as its ticket.
     #[inline]
-    pub fn of_ticket(ticket: u64) -> Option<Label> {
+    pub(crate) fn of_ticket(ticket: u64) -> Option<Label> {
         (ticket >> ID_BITS != 0).then_some(Label(ticket))
     }
 
-    pub fn id(self) -> u64 {
+    pub(crate) fn id(self) -> u64 {
         self.0 % (1 << ID_BITS)
     }
 
-    pub fn is_logged(self, level: Logged) -> bool {
+    pub(crate) fn is_logged(self, level: Logged) -> bool {
         self.0 >> ID_BITS >= level as u64
     }
 
-    pub fn always(self) -> Label {
+    pub(crate) fn always(self) -> Label {
         Label(self.id() | (Logged::Always as u64) << ID_BITS)
     }
 }
@@ -99,13 +99,13 @@ pub(crate) fn number_of_ticket(ticket: u64) -> u64 {
 impl Origin {
     /// The ticket under which the present command goes to another core.
     #[inline]
-    pub fn ticket(&self) -> u64 {
+    pub(crate) fn ticket(&self) -> u64 {
         self.label(0).map_or(self.count | NUMBERED_TICKET, |label| label.0)
     }
 
     /// The label of the present command, or of one at some distance from it.
     #[inline]
-    pub fn label(&self, distance: i64) -> Option<Label> {
+    pub(crate) fn label(&self, distance: i64) -> Option<Label> {
         let (first_id, _) = self.binding?;
         let number = self.count.checked_add_signed(distance - 1).filter(|it| *it < NUMBER_COUNT)?;
         let level = if self.keeps_replies { Logged::IfSmall } else { Logged::IfChanged };
@@ -125,7 +125,7 @@ pub(crate) struct Outcome<R> {
 
 impl Outcome<[&[u8]; 3]> {
     #[inline]
-    pub fn log(&self, shard: &mut Shard, counts_as_write: bool) {
+    pub(crate) fn log(&self, shard: &mut Shard, counts_as_write: bool) {
         let flags = u8::from(self.has_changed) * HAS_CHANGED
             + u8::from(self.part != 0) * HAS_PART
             + u8::from(self.reply.is_none()) * LACKS_REPLY;
@@ -143,7 +143,7 @@ impl Outcome<[&[u8]; 3]> {
 
 impl<'a> Outcome<&'a [u8]> {
     #[inline]
-    pub fn decode(contents: &'a [u8]) -> Option<Self> {
+    pub(crate) fn decode(contents: &'a [u8]) -> Option<Self> {
         let (id, rest) = contents.split_first_chunk()?;
         let (flags, rest) = rest.split_first()?;
         let (part, reply) = match flags & HAS_PART {
@@ -169,13 +169,13 @@ pub(crate) enum Combination {
 
 impl Combination {
     /// Parts sort by the position of their key.
-    pub fn part(self, key_position: u16, key_count: usize) -> u32 {
+    pub(crate) fn part(self, key_position: u16, key_count: usize) -> u32 {
         assert!(key_position < 1 << 14 && key_count < 1 << 16, "a scatter has fewer parts");
         u32::from(key_position) << 18 | (key_count as u32) << 2 | self as u32
     }
 
     /// The combination and the number of a command's parts.
-    pub fn of_part(part: u32) -> Option<(Combination, usize)> {
+    pub(crate) fn of_part(part: u32) -> Option<(Combination, usize)> {
         let all = [Combination::Array, Combination::Sum, Combination::Ok];
         Some((all.into_iter().find(|it| *it as u32 == part % 4)?, usize::from((part >> 2) as u16)))
     }

@@ -124,7 +124,7 @@ impl Queue {
     }
 
     /// Whether later commands need the same connection to the leader.
-    pub fn binds_connection(&self) -> bool {
+    pub(crate) fn binds_connection(&self) -> bool {
         self.watches_at_back || self.commands.iter().any(|item| item.kind == Kind::Subscribe)
     }
 
@@ -136,7 +136,7 @@ impl Queue {
                 .any(|it| find_command(it.as_args()).is_ok_and(UpstreamObserver::awaits_reply_to))
     }
 
-    pub fn has_blocking(&self) -> bool {
+    pub(crate) fn has_blocking(&self) -> bool {
         self.commands.iter().any(|item| item.blocking)
     }
 
@@ -146,7 +146,7 @@ impl Queue {
     }
 
     /// Whether the first command is a blocking write that has not been sent.
-    pub fn will_wait_for_key(&self) -> bool {
+    pub(crate) fn will_wait_for_key(&self) -> bool {
         let is_blocking_write = |item: &ProxiedCommand| item.blocking && !item.harmless;
         !self.is_under_way() && self.commands.front().is_some_and(is_blocking_write)
     }
@@ -161,7 +161,7 @@ impl Queue {
     }
 
     /// Starts the first command's timeout, once it has been sent.
-    pub fn begin_wait(&mut self, now_ns: u64) {
+    pub(crate) fn begin_wait(&mut self, now_ns: u64) {
         let awaits_reply = self.is_asked();
         let first = self.commands.front_mut().filter(|_| awaits_reply);
         if let Some(timeout) = first.and_then(|first| first.patience.as_mut()) {
@@ -170,7 +170,7 @@ impl Queue {
     }
 
     /// Before a resend, reduces the first command's timeout to the time remaining.
-    pub fn shorten_wait(&mut self, now_ns: u64) {
+    pub(crate) fn shorten_wait(&mut self, now_ns: u64) {
         let Some(first) = self.commands.front_mut().filter(|_| self.sent == self.answered) else {
             return;
         };
@@ -188,7 +188,7 @@ impl Queue {
     }
 
     /// Replaces the first command, now blocked at the leader, with the form to use on a resend.
-    pub fn replace_first(&mut self, command: Vec<u8>) {
+    pub(crate) fn replace_first(&mut self, command: Vec<u8>) {
         let awaits_reply = self.is_asked();
         let Some(first) =
             self.commands.front_mut().filter(|first| awaits_reply && first.hidden == 0)
@@ -202,7 +202,7 @@ impl Queue {
     }
 
     /// Whether all commands in flight are safe to repeat.
-    pub fn may_repeat(&self) -> bool {
+    pub(crate) fn may_repeat(&self) -> bool {
         !self.has_partial_reply && self.in_flight().all(|item| item.harmless || item.bytes == 0)
     }
 
@@ -235,7 +235,7 @@ impl Queue {
     }
 
     /// Queues a local reply after the commands in flight.
-    pub fn push_said(&mut self, bytes: Vec<u8>) {
+    pub(crate) fn push_said(&mut self, bytes: Vec<u8>) {
         if bytes.is_empty() {
             return;
         }
@@ -247,7 +247,7 @@ impl Queue {
     }
 
     /// Takes up to `bytes_max` unsent bytes for the leader.
-    pub fn take_unsent(&mut self, bytes_max: usize) -> Vec<u8> {
+    pub(crate) fn take_unsent(&mut self, bytes_max: usize) -> Vec<u8> {
         let unsent_bytes = self.buffer.len() - self.sent;
         let due_bytes = match self.unsent_part_bytes {
             0 => unsent_bytes,
@@ -261,7 +261,7 @@ impl Queue {
 
     /// Handles part of the first command's reply. False if no reply is expected. A transaction's
     /// queued commands may be answered while the rest is still unsent.
-    pub fn on_piece(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> bool {
+    pub(crate) fn on_piece(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> bool {
         if !self.is_asked() {
             return false;
         }
@@ -278,7 +278,7 @@ impl Queue {
     }
 
     /// Whether the first command can get a reply: it is fully sent, or a partly sent transaction.
-    pub fn is_asked(&self) -> bool {
+    pub(crate) fn is_asked(&self) -> bool {
         self.commands.front().is_some_and(|first| match first.replies_to_skip {
             0 => first.bytes > 0 && self.answered + first.bytes <= self.sent,
             _ => self.is_under_way(),
@@ -298,12 +298,12 @@ impl Queue {
     }
 
     /// Records that the client has seen output of the first command.
-    pub fn note_begun(&mut self) {
+    pub(crate) fn note_begun(&mut self) {
         self.has_partial_reply = true;
     }
 
     /// Handles the end of a reply. Returns the session changes that have run.
-    pub fn on_reply_end(&mut self, is_array: bool, out: &mut Vec<u8>) -> Vec<OwnedArgs> {
+    pub(crate) fn on_reply_end(&mut self, is_array: bool, out: &mut Vec<u8>) -> Vec<OwnedArgs> {
         let Some(first) = self.commands.front_mut() else { return Vec::new() };
         if first.replies_to_skip > 0 {
             first.replies_to_skip -= 1;
@@ -357,7 +357,7 @@ impl Queue {
 
     /// Counts the loss of a leader against the commands in flight, which have changed nothing.
     /// A command that is given up becomes a no-op that keeps its error in reply order.
-    pub fn count_loss(&mut self) {
+    pub(crate) fn count_loss(&mut self) {
         let (text, sent) = (std::mem::take(&mut self.buffer), self.sent);
         let mut start = std::mem::take(&mut self.answered);
         for item in &mut self.commands {
@@ -398,7 +398,7 @@ impl Queue {
 
     /// Prepares to resend all commands to a new leader. They must be unexecuted or safe to repeat.
     /// Returns whether a future EXEC has lost its watches; a queued one fails as if keys changed.
-    pub fn rewind(&mut self) -> bool {
+    pub(crate) fn rewind(&mut self) -> bool {
         self.sent = self.answered;
         self.unsent_part_bytes = 0;
         self.results = ReplyResults::default();
@@ -454,7 +454,7 @@ impl Queue {
     }
 
     /// Answers every queued command with an error.
-    pub fn refuse_all(&mut self, error: &str, out: &mut Vec<u8>) {
+    pub(crate) fn refuse_all(&mut self, error: &str, out: &mut Vec<u8>) {
         for item in &self.commands {
             match &item.local_reply {
                 Some(local_reply) => out.extend_from_slice(local_reply),
@@ -466,7 +466,7 @@ impl Queue {
     }
 
     /// Encodes the queue as local input, for when this node becomes the leader.
-    pub fn unroll(&self) -> Vec<u8> {
+    pub(crate) fn unroll(&self) -> Vec<u8> {
         let mut out = self.session.clone();
         let mut start = self.answered;
         for item in &self.commands {
@@ -505,7 +505,7 @@ fn write_kill_reply(out: &mut Vec<u8>, count: u64, reply: &[u8]) {
 const EXEC: &[u8] = b"EXEC";
 
 /// MULTI, commands, EXEC.
-pub fn write_transaction(out: &mut Vec<u8>, commands: &[OwnedArgs]) {
+pub(crate) fn write_transaction(out: &mut Vec<u8>, commands: &[OwnedArgs]) {
     write_command(out, [&b"MULTI"[..]].into_iter());
     for command in commands {
         write_command(out, command.as_args().iter_from(0));

@@ -17,18 +17,18 @@ pub(super) struct ReplyResults {
 
 impl ReplyResults {
     #[inline]
-    pub fn on_piece(&mut self, bytes: &[u8], reads_elements: bool) {
+    pub(crate) fn on_piece(&mut self, bytes: &[u8], reads_elements: bool) {
         self.first_byte = self.first_byte.or(bytes.first().copied());
         if reads_elements && self.first_byte == Some(b'*') {
             self.read_elements(bytes);
         }
     }
 
-    pub fn is_error(&self) -> bool {
+    pub(super) fn is_error(&self) -> bool {
         self.first_byte == Some(b'-')
     }
 
-    pub fn is_element_error(&self, position: usize) -> bool {
+    pub(crate) fn is_element_error(&self, position: usize) -> bool {
         self.failed_elements.binary_search(&position).is_ok()
     }
 

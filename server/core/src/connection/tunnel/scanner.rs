@@ -59,7 +59,7 @@ pub struct Scanner {
 
 impl Scanner {
     /// Whether the input so far ends at the boundary of a reply or message.
-    pub fn is_between(&self) -> bool {
+    pub(crate) fn is_between(&self) -> bool {
         self.state == State::TypeByte && self.remaining == 0
     }
 

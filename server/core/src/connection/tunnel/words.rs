@@ -49,22 +49,22 @@ use engine::args::Args;
 use engine::number::parse_i64;
 
 /// The leader's final message: resend the unanswered commands to the new leader.
-pub const GO_ON: &[u8] = b"\0B\n";
+pub(crate) const GO_ON: &[u8] = b"\0B\n";
 /// The leader's final message: disconnect the client.
-pub const CLOSE: &[u8] = b"\0C\n";
-pub const GO_ON_LETTER: u8 = b'B';
-pub const CLOSE_LETTER: u8 = b'C';
+pub(crate) const CLOSE: &[u8] = b"\0C\n";
+pub(crate) const GO_ON_LETTER: u8 = b'B';
+pub(crate) const CLOSE_LETTER: u8 = b'C';
 
 /// The leader's pub/sub markers.
-pub const PUSH: &[u8] = b"\0P\n";
-pub const SUBSCRIBED: &[u8] = b"\0S\n";
-pub const UNSUBSCRIBED: &[u8] = b"\0U\n";
-pub const PUSH_LETTER: u8 = b'P';
-pub const SUBSCRIBED_LETTER: u8 = b'S';
-pub const UNSUBSCRIBED_LETTER: u8 = b'U';
+pub(crate) const PUSH: &[u8] = b"\0P\n";
+pub(crate) const SUBSCRIBED: &[u8] = b"\0S\n";
+pub(crate) const UNSUBSCRIBED: &[u8] = b"\0U\n";
+pub(crate) const PUSH_LETTER: u8 = b'P';
+pub(crate) const SUBSCRIBED_LETTER: u8 = b'S';
+pub(crate) const UNSUBSCRIBED_LETTER: u8 = b'U';
 
 /// Sent only for XREAD, which older binaries that lack this message never proxy.
-pub const RESOLVED_LETTER: u8 = b'R';
+pub(crate) const RESOLVED_LETTER: u8 = b'R';
 
 /// Sent before [`GO_ON`] to a subscriber, after a planned hand-over.
 pub(crate) const MOVED: &[u8] = b"\0M\n";
@@ -73,8 +73,8 @@ pub(crate) const ARRIVED: &[u8] = b"\0A\n";
 pub(crate) const ARRIVED_LETTER: u8 = b'A';
 
 /// Sent for the target of CLIENT TRACKING REDIRECT, unless it is a subscriber.
-pub const TARGETED: &[u8] = b"\0T\n";
-pub const TARGETED_LETTER: u8 = b'T';
+pub(crate) const TARGETED: &[u8] = b"\0T\n";
+pub(crate) const TARGETED_LETTER: u8 = b'T';
 
 pub(crate) const CLIENT: &[u8] = b"\0client";
 pub(crate) const ORIGIN: &[u8] = b"\0origin";
@@ -86,7 +86,10 @@ pub(crate) const SAY: &[u8] = b"\0say";
 pub(crate) const END: &[u8] = b"\0end";
 
 /// Appends a command as clients send it.
-pub fn write_command<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
+pub(crate) fn write_command<'a>(
+    out: &mut Vec<u8>,
+    args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+) {
     let total: usize = args.clone().map(|arg| arg.len() + 16).sum();
     out.reserve(total + 16);
     write_length_prefix(out, b'*', args.len());
@@ -94,19 +97,19 @@ pub fn write_command<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = 
 }
 
 /// Reports to a follower that its client's read is blocked, with `$` resolved to ids.
-pub fn write_resolved(out: &mut Vec<u8>, command: Args<'_>) {
+pub(crate) fn write_resolved(out: &mut Vec<u8>, command: Args<'_>) {
     out.extend_from_slice(&[0, RESOLVED_LETTER, b'\n']);
     write_command(out, command.iter_from(0));
 }
 
-pub fn write_word(out: &mut Vec<u8>, arg: &[u8]) {
+pub(crate) fn write_word(out: &mut Vec<u8>, arg: &[u8]) {
     write_length_prefix(out, b'$', arg.len());
     out.extend_from_slice(arg);
     out.extend_from_slice(b"\r\n");
 }
 
 /// The byte range of an argument, including its framing, in the output of [`write_command`].
-pub fn find_word(command: &[u8], index: usize) -> Option<Range<usize>> {
+pub(crate) fn find_word(command: &[u8], index: usize) -> Option<Range<usize>> {
     let line_end = |from: usize| {
         let rest = command.get(from..)?;
         Some(from + rest.windows(2).position(|pair| pair == b"\r\n")? + 2)
@@ -130,12 +133,12 @@ fn write_length_prefix(out: &mut Vec<u8>, kind: u8, count: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-pub fn write_mode(out: &mut Vec<u8>, on: bool) {
+pub(crate) fn write_mode(out: &mut Vec<u8>, on: bool) {
     let mode: &[u8] = if on { b"on" } else { b"off" };
     write_command(out, [MODE, mode].into_iter());
 }
 
 /// Appends the internal command that emits `bytes` as a reply.
-pub fn write_say(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn write_say(out: &mut Vec<u8>, bytes: &[u8]) {
     write_command(out, [SAY, bytes].into_iter());
 }

@@ -33,7 +33,7 @@ pub(crate) struct Offload {
 }
 
 impl Offload {
-    pub fn on_new_limit(&mut self) {
+    pub(crate) fn on_new_limit(&mut self) {
         self.inherited_bytes = None;
         self.unsettled_ticks = SETTLING_TICKS;
     }

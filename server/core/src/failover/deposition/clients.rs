@@ -162,7 +162,7 @@ fn parse(input: &[u8], numbers: impl Iterator<Item = u64>) -> (Vec<KeptCommand>,
 impl FrozenClient {
     /// Delivers the replies up to command `last_write`, and returns the later commands to the query
     /// buffer. `survivors` has the last surviving entry of each shard.
-    pub fn resume(
+    pub(super) fn resume(
         self,
         core: &mut Core,
         last_write: u64,

@@ -26,11 +26,11 @@ const SHARDS: usize = 7;
 const HASHED: Key = Key([0xff; 32]);
 
 /// A node is known by its port.
-pub fn address_of(node: u64) -> SocketAddr {
+pub(super) fn address_of(node: u64) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 10_000 + node as u16))
 }
 
-pub struct Net {
+pub(super) struct Net {
     rng: Rng,
     /// By node: which token it was given last. Every second cluster begins without one.
     tokens: Vec<u8>,
@@ -89,7 +89,7 @@ struct End {
 
 impl Net {
     /// Two or three nodes with one to five cores.
-    pub fn new(seed: u64) -> Net {
+    pub(super) fn new(seed: u64) -> Net {
         let mut net = Net {
             rng: Rng::new(seed),
             tokens: vec![0; 3],
@@ -171,7 +171,7 @@ impl Net {
     }
 
     /// Once all nodes have one token and are linked, no other one holds.
-    pub fn check_tokens(&self) -> bool {
+    pub(crate) fn check_tokens(&self) -> bool {
         let tokens = &self.tokens[..self.nodes.len()];
         let is_replaced = tokens[0] > 0 && tokens.iter().all(|token| *token == tokens[0]);
         let mut seats = self.nodes.iter().flat_map(|node| &node.cores);
@@ -180,7 +180,7 @@ impl Net {
         is_replaced
     }
 
-    pub fn run(&mut self, steps: usize) {
+    pub(super) fn run(&mut self, steps: usize) {
         for _ in 0..steps {
             match self.rng.below(100) {
                 0 => self.cut_one(),
@@ -195,7 +195,7 @@ impl Net {
     }
 
     /// Until every link stands and nothing is on the way.
-    pub fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         for _ in 0..400 {
             // The longest back-off is a second and a half.
             self.now_ns += 50_000_000;
@@ -456,7 +456,7 @@ impl Net {
     }
 
     /// Checks that all links are established between the right cores, with no dial or send pending.
-    pub fn check_links(&mut self) {
+    pub(crate) fn check_links(&mut self) {
         for (one, two) in self.pairs() {
             let (a, b) = (self.nodes[one].cores.len(), self.nodes[two].cores.len());
             for (core, seat) in self.nodes[one].cores.iter_mut().enumerate() {
@@ -491,7 +491,7 @@ impl Net {
     }
 
     /// Every core reaches every node, and by the link that ends at the shard's home if it has it.
-    pub fn check_each_message_arrives(&mut self) {
+    pub(crate) fn check_each_message_arrives(&mut self) {
         for (one, two) in self.pairs().collect::<Vec<_>>() {
             let (a, b) = (self.nodes[one].cores.len(), self.nodes[two].cores.len());
             for core in 0..a {
@@ -508,7 +508,7 @@ impl Net {
         }
     }
 
-    pub fn add_stats(&self, sum: &mut LinkStats) {
+    pub(crate) fn add_stats(&self, sum: &mut LinkStats) {
         let all = self.nodes.iter().flat_map(|node| &node.cores);
         all.for_each(|seat| sum.add(&seat.links.stats));
     }

@@ -18,7 +18,7 @@ fn node(keys: Keys) -> Links {
 }
 
 /// What the node answers to this.
-pub fn answer(links: &mut Links, index: u32, bytes: &[u8]) -> Vec<u8> {
+pub(super) fn answer(links: &mut Links, index: u32, bytes: &[u8]) -> Vec<u8> {
     if let Some(incoming) = links.on_received(conn(index), bytes) {
         links.on_read(incoming);
     }

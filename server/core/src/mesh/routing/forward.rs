@@ -63,7 +63,7 @@ pub struct Answers {
 }
 
 /// A reply, and the large string to splice into it.
-pub type AnswerRef<'a> = (&'a [u8], Option<&'a SharedBytes>);
+pub(crate) type AnswerRef<'a> = (&'a [u8], Option<&'a SharedBytes>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct AnswerHead {

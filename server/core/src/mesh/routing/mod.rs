@@ -1,13 +1,13 @@
 //! The messages of each route by which an operation reaches other cores.
 
-pub mod client_move;
-pub mod delegation;
+pub(crate) mod client_move;
+pub(crate) mod delegation;
 pub(crate) mod deposition;
-pub mod fan_out;
-pub mod follower_read;
-pub mod forward;
-pub mod job;
+pub(crate) mod fan_out;
+pub(crate) mod follower_read;
+pub(crate) mod forward;
+pub(crate) mod job;
 pub(crate) mod outcomes;
-pub mod scatter;
-pub mod search;
-pub mod trip;
+pub(crate) mod scatter;
+pub(crate) mod search;
+pub(crate) mod trip;

@@ -34,12 +34,12 @@ pub struct Scatter {
 }
 
 impl Scatter {
-    pub fn parts_of(&self, core: u16) -> &[Part] {
+    pub(crate) fn parts_of(&self, core: u16) -> &[Part] {
         let core = usize::from(core);
         &self.parts[self.part_offsets[core] as usize..self.part_offsets[core + 1] as usize]
     }
 
-    pub fn owners(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn owners(&self) -> impl Iterator<Item = u16> {
         (0..self.part_offsets.len() as u16 - 1).filter(|core| !self.parts_of(*core).is_empty())
     }
 }

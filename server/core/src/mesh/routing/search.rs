@@ -11,7 +11,7 @@ use crate::mesh::kinds::SEARCH_RESULT;
 use crate::mesh::lead::LeaderEpoch;
 
 /// The error with which a node asks another to send its request again.
-pub const RETRY_ERROR: &str = "TRYAGAIN the node does not run this query";
+pub(crate) const RETRY_ERROR: &str = "TRYAGAIN the node does not run this query";
 
 pub enum SearchMessage {
     /// Each shard of the receiver answers with a `Result`. For FT.INFO, so does the core itself.
@@ -78,7 +78,7 @@ impl<T: Into<String>> From<T> for Failure {
 }
 
 /// The message that answers another node's request with an error.
-pub fn error_message(id: [u8; 8], text: &str) -> Vec<u8> {
+pub(crate) fn error_message(id: [u8; 8], text: &str) -> Vec<u8> {
     let mut message = id.to_vec();
     Cell::Null.put(&mut message);
     Cell::Text(text.as_bytes()).put(&mut message);

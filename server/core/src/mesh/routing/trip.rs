@@ -113,7 +113,7 @@ impl Gather {
     }
 
     /// Whether its shards may be read together.
-    pub fn is_aligned(&self) -> bool {
+    pub(crate) fn is_aligned(&self) -> bool {
         self.alignment.as_ref().is_none_or(|alignment| alignment.state() == AlignmentState::Aligned)
     }
 }

@@ -2,7 +2,7 @@
 //! without a name is exported as `quoring_info_field`. A name that ends with `_total` is a counter.
 
 /// Field, metric, help text. A value of -1 in INFO means "none", and yields no sample.
-pub const NUMBERS: &[(&str, &str, &str)] = &[
+pub(crate) const NUMBERS: &[(&str, &str, &str)] = &[
     ("uptime_in_seconds", "uptime_seconds", "Time since the start"),
     ("cores", "cores", "Threads with shards"),
     ("shards", "shards", "Parts of the data"),
@@ -127,7 +127,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
 ];
 
 /// Field, metric, possible states. Each state has a sample, which is 1 for the current state.
-pub const STATES: &[(&str, &str, &str)] = &[
+pub(super) const STATES: &[(&str, &str, &str)] = &[
     ("writes_refused", "writes_refused", "no disk_full too_many_files log_removed disk_hangs"),
     (
         "quoring_restart_obstacle",
@@ -146,7 +146,7 @@ pub const STATES: &[(&str, &str, &str)] = &[
 ];
 
 /// Fields whose texts are the labels of `quoring_server_info`, and those labels.
-pub const DESCRIPTIONS: &[(&str, &str)] = &[
+pub(crate) const DESCRIPTIONS: &[(&str, &str)] = &[
     ("quoring_version", "version"),
     ("redis_version", "redis_version"),
     ("redis_mode", "mode"),
@@ -157,11 +157,11 @@ pub const DESCRIPTIONS: &[(&str, &str)] = &[
 
 /// Fields with `key=value` lists: the field's prefix, and the label that distinguishes them. The
 /// label's value is the list item of that name, or else the rest of the field name.
-pub const LISTS: &[(&str, &str)] =
+pub(super) const LISTS: &[(&str, &str)] =
     &[("db", "db"), ("cmdstat_", "command"), ("quoring_peer", "node"), ("quoring_shard", "shard")];
 
 /// Field prefix, list item, metric, help text.
-pub const PARTS: &[(&str, &str, &str, &str)] = &[
+pub(crate) const PARTS: &[(&str, &str, &str, &str)] = &[
     ("db", "keys", "keys", "Keys of a database"),
     ("db", "expires", "keys_expiring", "Keys with an expiry"),
     ("cmdstat_", "calls", "command_calls_total", "Calls of a command"),
@@ -180,7 +180,7 @@ pub const PARTS: &[(&str, &str, &str, &str)] = &[
 ];
 
 /// Field prefix, list item, metric, possible states.
-pub const PART_STATES: &[(&str, &str, &str, &str)] = &[
+pub(crate) const PART_STATES: &[(&str, &str, &str, &str)] = &[
     ("quoring_peer", "link", "peer_link", "up down"),
     ("quoring_peer", "catch_up", "peer_catch_up", "none memory log checkpoint"),
     ("quoring_shard", "standing", "shard_standing", REPLICA_STATES),
@@ -189,7 +189,7 @@ pub const PART_STATES: &[(&str, &str, &str, &str)] = &[
 const REPLICA_STATES: &str = "following elected serving away aside rebuilding";
 
 /// Prefixes of fields to skip: text that may look numeric, and values that are exported directly.
-pub const NO_NUMBERS: &[&str] = &[
+pub(crate) const NO_NUMBERS: &[&str] = &[
     "quoring_ready",
     "stage_",
     "redis_git_",

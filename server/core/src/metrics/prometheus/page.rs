@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(super) enum Kind {
     Gauge,
     /// Its name ends with `_total`.
     Counter,
     Histogram,
 }
 
-pub type Labels<'a> = [(&'a str, &'a str)];
+pub(super) type Labels<'a> = [(&'a str, &'a str)];
 
 /// The lines of each family, by its name without `quoring_`.
 #[derive(Default)]
@@ -25,7 +25,7 @@ impl Page {
     }
 
     /// `counts` has one more element than `ends_ns`, for the `+Inf` bucket.
-    pub fn add_histogram(
+    pub(crate) fn add_histogram(
         &mut self,
         (name, help): (&str, &str),
         labels: &Labels<'_>,

@@ -12,7 +12,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// Doubles the delay, up to a limit, and returns it.
-    pub fn on_failed(&mut self, now_ns: u64) -> u64 {
+    pub(crate) fn on_failed(&mut self, now_ns: u64) -> u64 {
         self.delay_ns = (self.delay_ns * 2).clamp(RECEIVE_RETRY_NS, RECEIVE_RETRY_NS_MAX);
         self.until_ns = now_ns + self.delay_ns;
         self.delay_ns

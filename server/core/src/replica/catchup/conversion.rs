@@ -32,7 +32,7 @@ struct State {
 
 impl Conversion {
     /// `None` without tiering.
-    pub fn new(context: &mut Context) -> Option<Conversion> {
+    pub(super) fn new(context: &mut Context) -> Option<Conversion> {
         context.settings.tiering.writable_store()?;
         let hasher = Hasher64::new(std::array::from_fn(|_| context.rng.next_u64()));
         let extractor = Extractor::new(&context.settings, hasher)?;
@@ -46,7 +46,13 @@ impl Conversion {
         }))))
     }
 
-    pub fn start(&self, context: &mut Context, shard: ShardId, chunk: Vec<u8>, is_last: bool) {
+    pub(super) fn start(
+        &self,
+        context: &mut Context,
+        shard: ShardId,
+        chunk: Vec<u8>,
+        is_last: bool,
+    ) {
         let conversion = self.clone();
         context.start_value_work(ValueWork::Task(Task::external(shard.0, move || {
             let mut state = conversion.state();
@@ -54,7 +60,7 @@ impl Conversion {
         })));
     }
 
-    pub fn take_result(&self) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn take_result(&self) -> Result<Vec<u8>, Failure> {
         std::mem::replace(&mut self.state().result, Ok(Vec::new()))
     }
 

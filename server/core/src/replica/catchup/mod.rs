@@ -10,7 +10,7 @@ pub mod log;
 pub mod pace;
 pub(crate) mod pin;
 mod queue;
-pub mod receiving;
+pub(crate) mod receiving;
 mod restore;
 pub mod transfer;
 
@@ -73,7 +73,7 @@ impl CatchUp {
     }
 
     /// The catch-up statistics of each follower.
-    pub fn caught(&self) -> impl Iterator<Item = (NodeId, CatchUpStats)> {
+    pub(crate) fn caught(&self) -> impl Iterator<Item = (NodeId, CatchUpStats)> {
         self.stats.iter().map(|(node, stats)| (*node, *stats))
     }
 
@@ -104,7 +104,7 @@ impl CatchUp {
 
     /// When the rate limit allows the next read, if one is pending.
     #[inline]
-    pub fn next_wake_ns(&self) -> Option<u64> {
+    pub(crate) fn next_wake_ns(&self) -> Option<u64> {
         (!self.is_idle()).then(|| self.rate_limiter.free_ns())
     }
 

@@ -27,7 +27,7 @@ impl RateLimiter {
     }
 
     /// Accounts for a read of `bytes`. `rate` is in bytes per second; 0 means unlimited.
-    pub fn spend(&mut self, now_ns: u64, rate: u64, bytes: u64) {
+    pub(crate) fn spend(&mut self, now_ns: u64, rate: u64, bytes: u64) {
         if rate > 0 {
             let cost_ns = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
             let start_ns = self.next_read_ns.max(now_ns.saturating_sub(BURST_NS));

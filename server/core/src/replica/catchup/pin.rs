@@ -16,12 +16,12 @@ pub(crate) struct LogPin {
 }
 
 impl LogPin {
-    pub fn new(node: NodeId, checkpoint: Index) -> LogPin {
+    pub(crate) fn new(node: NodeId, checkpoint: Index) -> LogPin {
         LogPin { node, checkpoint, target: None }
     }
 
     /// The file has arrived, and the log ends with `last`.
-    pub fn until(mut self, last: Index, now_ns: u64) -> LogPin {
+    pub(crate) fn until(mut self, last: Index, now_ns: u64) -> LogPin {
         if !Fault::PinEndsWithTransfer.is_injected() {
             self.target = Some((last, now_ns + TRANSFER_YIELD_NS));
         }
@@ -30,14 +30,14 @@ impl LogPin {
 
     /// The index after which the follower needs the entries that were logged during the transfer.
     /// Raft does not know it until the follower has answered.
-    pub fn needed_after(&self, group: &Group) -> Option<Index> {
+    pub(crate) fn needed_after(&self, group: &Group) -> Option<Index> {
         let (target, _) = self.target?;
         let (_, matched) = group.progress().find(|(node, _)| *node == self.node)?;
         (matched < target).then(|| matched.max(self.checkpoint))
     }
 
     /// Returns whether the pin stays. The deadline bounds the memory of entries that the log lacks.
-    pub fn on_tick(&mut self, group: &Group, now_ns: u64) -> bool {
+    pub(crate) fn on_tick(&mut self, group: &Group, now_ns: u64) -> bool {
         self.target.take_if(|(_, deadline_ns)| now_ns > *deadline_ns);
         self.needed_after(group).is_some() || group.catch_up_way(self.node) >= CatchUpSource::Log
     }

@@ -17,12 +17,12 @@ impl<T> Default for TransferQueue<T> {
 }
 
 impl<T> TransferQueue<T> {
-    pub fn push(&mut self, transfer: &Arc<T>) {
+    pub(super) fn push(&mut self, transfer: &Arc<T>) {
         self.0.retain(|it| it.strong_count() > 0);
         self.0.push_back(Arc::downgrade(transfer));
     }
 
-    pub fn may_run(&self, transfer: &Arc<T>) -> bool {
+    pub(crate) fn may_run(&self, transfer: &Arc<T>) -> bool {
         let mut first = self.0.iter().filter(|it| it.strong_count() > 0).take(RUNNING_MAX);
         first.any(|it| it.as_ptr() == Arc::as_ptr(transfer))
     }

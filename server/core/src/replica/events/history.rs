@@ -94,20 +94,20 @@ pub(crate) fn record_flush(context: &Context, shard: &mut Shard, action: &str) {
 }
 
 impl HistoryUpdate {
-    pub fn open(records: &Records) -> HistoryUpdate {
+    pub(super) fn open(records: &Records) -> HistoryUpdate {
         let header =
             records.get(Section::Events, HEADER_KEY).and_then(|it| serde_json::from_slice(it).ok());
         HistoryUpdate { header: header.unwrap_or_default(), edits: Vec::new() }
     }
 
-    pub fn add_changes(&mut self, context: &Context, observed: ClusterState) {
+    pub(crate) fn add_changes(&mut self, context: &Context, observed: ClusterState) {
         self.header.recorded.retain(|node, _| observed.nodes.contains_key(node));
         for (kind, message) in self.header.state.advance(observed) {
             self.add(context.now.unix_ms, kind, &message);
         }
     }
 
-    pub fn add_batch(&mut self, node: u64, mut batch: EventBatch) {
+    pub(crate) fn add_batch(&mut self, node: u64, mut batch: EventBatch) {
         if !Fault::EventRepeated.is_injected() {
             self.remove_recorded(node, &mut batch);
         }
@@ -119,14 +119,14 @@ impl HistoryUpdate {
     }
 
     /// Removes from `batch` the events that the history already has.
-    pub fn remove_recorded(&self, node: u64, batch: &mut EventBatch) {
+    pub(crate) fn remove_recorded(&self, node: u64, batch: &mut EventBatch) {
         let recorded = self.header.recorded.get(&node).filter(|it| it.0 == batch.started_us);
         let count = recorded.map_or(0, |it| it.1).saturating_sub(batch.first);
         batch.first += batch.events.drain(..batch.events.len().min(count as usize)).len() as u64;
     }
 
     /// Writes nothing without an event, so an idle cluster's log stays idle.
-    pub fn store(mut self, context: &Context, shard: &mut Shard) {
+    pub(super) fn store(mut self, context: &Context, shard: &mut Shard) {
         if self.edits.is_empty() {
             return;
         }

@@ -44,7 +44,7 @@ pub(super) struct ArchiveState {
 
 impl ClusterState {
     /// Replaces the state, except for what `new` does not know, and describes the changes.
-    pub fn advance(&mut self, new: ClusterState) -> Vec<(EventKind, String)> {
+    pub(super) fn advance(&mut self, new: ClusterState) -> Vec<(EventKind, String)> {
         let mut old = std::mem::replace(self, new);
         let members = if old.id == self.id {
             self.member_changes(&old)
@@ -132,7 +132,7 @@ impl ClusterState {
 }
 
 impl ArchiveState {
-    pub fn from_stats(ArchiveStats { catalogue, error, .. }: &ArchiveStats) -> ArchiveState {
+    pub(crate) fn from_stats(ArchiveStats { catalogue, error, .. }: &ArchiveStats) -> ArchiveState {
         let gap = catalogue.ranges.iter().rfind(|range| range.end == End::Gap);
         ArchiveState {
             is_failing: (error.is_some() || catalogue.is_whole()).then_some(error.is_some()),

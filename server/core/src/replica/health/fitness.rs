@@ -27,13 +27,13 @@ use crate::store::Store;
 
 impl Replication {
     /// On the coordinator: whether this node cannot honour a setting of the cluster.
-    pub fn set_unfit_for_setting(&mut self, context: &Context, is_unfit: bool) {
+    pub(crate) fn set_unfit_for_setting(&mut self, context: &Context, is_unfit: bool) {
         let since_ns = &mut self.membership.fitness.unmet_setting_since_ns;
         *since_ns = is_unfit.then(|| since_ns.unwrap_or(context.now.mono_ns));
     }
 
     /// On the coordinator: whether this node is cut off from the leader of the first shard.
-    pub fn set_isolated(&mut self, is_isolated: bool) {
+    pub(crate) fn set_isolated(&mut self, is_isolated: bool) {
         self.membership.fitness.is_isolated = is_isolated;
     }
 

@@ -3,9 +3,9 @@
 //! - `sync`: whether a node has caught up. `healing`: the replacement of dead nodes.
 //! - `fitness`: whether a node should lead. `slow_disk`, `hung_disk`: the health of its disk.
 
-pub mod fitness;
+pub(crate) mod fitness;
 mod healing;
-pub mod hung_disk;
+pub(crate) mod hung_disk;
 mod limits;
 mod slow_disk;
 mod sync;

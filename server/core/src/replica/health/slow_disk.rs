@@ -8,14 +8,14 @@ use super::limits::{
     SLOW_PERIODS_MIN, SLOW_TURN_NS_MAX,
 };
 
-pub fn is_far_slower(local_us: u32, peer_us: u32) -> bool {
+pub(crate) fn is_far_slower(local_us: u32, peer_us: u32) -> bool {
     local_us >= SLOW_LATENCY_US_MIN && local_us / SLOW_FACTOR >= peer_us
 }
 
 /// Times one log record at a time, from the turn (event loop iteration) that appends it until it is
 /// durable.
 #[derive(Default)]
-pub struct LatencyMeter {
+pub(crate) struct LatencyMeter {
     awaited_lsn: Option<Lsn>,
     waited_ns: u64,
     turn_ended_ns: u64,
@@ -30,7 +30,12 @@ impl LatencyMeter {
     /// Adds a turn to the wait being timed. The turn's own duration is capped: a busy core notices
     /// a completed write late, which is not the disk's fault.
     #[inline]
-    pub fn on_turn(&mut self, (began_ns, ended_ns): (u64, u64), durable: Lsn, appended: Lsn) {
+    pub(crate) fn on_turn(
+        &mut self,
+        (began_ns, ended_ns): (u64, u64),
+        durable: Lsn,
+        appended: Lsn,
+    ) {
         if let Some(awaited) = self.awaited_lsn {
             self.waited_ns += began_ns.saturating_sub(self.turn_ended_ns)
                 + ended_ns.saturating_sub(began_ns).min(SLOW_TURN_NS_MAX);
@@ -45,7 +50,7 @@ impl LatencyMeter {
     }
 
     /// The mean of the last period, weighted by time: quick writes between stalls do not hide them.
-    pub fn latency_us(&mut self, now_ns: u64) -> Option<u32> {
+    pub(crate) fn latency_us(&mut self, now_ns: u64) -> Option<u32> {
         if now_ns >= self.period_ends_ns {
             self.add_wait();
             let mean_us = self.sum_of_squares.checked_div(self.sum_us);
@@ -67,7 +72,7 @@ impl LatencyMeter {
 /// Each detection marks the disk as slow for twice as long as the one before, in case leading is
 /// what slows it.
 #[derive(Default)]
-pub struct SlowDiskDetector {
+pub(super) struct SlowDiskDetector {
     slow_periods: u32,
     detections: u32,
     slow_until_ns: u64,
@@ -75,7 +80,7 @@ pub struct SlowDiskDetector {
 
 impl SlowDiskDetector {
     /// Once for each period with writes.
-    pub fn record_period(&mut self, now_ns: u64, is_slower: bool) {
+    pub(crate) fn record_period(&mut self, now_ns: u64, is_slower: bool) {
         self.slow_periods = if is_slower { self.slow_periods + 1 } else { 0 };
         if self.slow_periods >= SLOW_PERIODS_MIN {
             self.detections += u32::from(!self.is_slow(now_ns));
@@ -84,7 +89,7 @@ impl SlowDiskDetector {
         }
     }
 
-    pub fn is_slow(&self, now_ns: u64) -> bool {
+    pub(super) fn is_slow(&self, now_ns: u64) -> bool {
         now_ns < self.slow_until_ns
     }
 }

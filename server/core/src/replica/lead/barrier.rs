@@ -25,27 +25,27 @@ pub(crate) struct Barrier {
 }
 
 impl Barrier {
-    pub fn hold(&mut self, reason: Reason) {
+    pub(crate) fn hold(&mut self, reason: Reason) {
         self.reasons |= reason as u8;
     }
 
-    pub fn release(&mut self, reason: Reason) {
+    pub(crate) fn release(&mut self, reason: Reason) {
         self.reasons &= !(reason as u8);
     }
 
     #[inline]
-    pub fn holds(&self, reason: Reason) -> bool {
+    pub(crate) fn holds(&self, reason: Reason) -> bool {
         self.reasons & reason as u8 != 0
     }
 
     #[inline]
-    pub fn stops_input(&self) -> bool {
+    pub(crate) fn stops_input(&self) -> bool {
         self.reasons & STOPS_INPUT != 0
     }
 
     /// Call after a change of the other reasons. They share the test of CLIENT PAUSE, so that
     /// commands pay nothing for them.
-    pub fn apply_to(&self, pause: &mut Pause) {
+    pub(crate) fn apply_to(&self, pause: &mut Pause) {
         pause.set_barrier(match () {
             () if self.holds(Reason::Subscribers) => Some(Scope::All),
             () if self.holds(Reason::FinalCut) => Some(Scope::Writes),

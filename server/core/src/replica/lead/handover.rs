@@ -74,7 +74,7 @@ impl Replication {
     }
 
     /// Executes a FAILOVER command.
-    pub fn obey_failover(&mut self, context: &mut Context, request: FailoverRequest) {
+    pub(crate) fn obey_failover(&mut self, context: &mut Context, request: FailoverRequest) {
         if !context.is_coordinator() || self.leadership.mode() == Mode::PerShard {
             return;
         }

@@ -12,17 +12,17 @@
 pub mod aside;
 pub(crate) mod barrier;
 mod contact;
-pub mod coordinator;
+pub(crate) mod coordinator;
 pub mod growth;
 pub mod handover;
 pub mod serving;
 mod settling;
 mod shard_handover;
-pub mod single_leader;
+pub(crate) mod single_leader;
 pub mod stopping;
 mod subscribers;
 pub(crate) mod survival;
-pub mod transitions;
+pub(crate) mod transitions;
 
 use std::collections::BTreeMap;
 
@@ -73,7 +73,7 @@ impl Coordinator {
     }
 
     /// The earliest lease expiry of the other cores in this epoch.
-    pub fn others_leased_until_ns(&self, epoch: LeaderEpoch) -> u64 {
+    pub(crate) fn others_leased_until_ns(&self, epoch: LeaderEpoch) -> u64 {
         let lease_of = |status: &Option<CoreStatus>| match status {
             Some(status) if status.period == epoch => status.leased_until_ns,
             _ => 0,
@@ -188,7 +188,7 @@ pub struct Handover {
 impl Handover {
     /// Whether commands are paused for draining, as opposed to a missing lease.
     #[inline]
-    pub fn holds_commands(&self) -> bool {
+    pub(crate) fn holds_commands(&self) -> bool {
         self.barrier.stops_input()
     }
 
@@ -215,12 +215,12 @@ impl Handover {
     }
 
     /// Whether every command executed on this core has a known outcome.
-    pub fn has_drained(&self) -> bool {
+    pub(crate) fn has_drained(&self) -> bool {
         self.awaits_leader() || self.is_draining() && self.reported_caught_up.is_some()
     }
 
     /// Whether a planned election is running, so an unknown leader is no reason to refuse clients.
-    pub fn awaits_leader(&self) -> bool {
+    pub(crate) fn awaits_leader(&self) -> bool {
         matches!(self.stage, Stage::Transferring { .. } | Stage::Reclaiming { .. })
     }
 

@@ -27,7 +27,7 @@ use crate::replica::replicas::Replicas;
 use crate::replica::shard::ReplicaState;
 use crate::replica::spread::admission::RoutingDecision;
 
-pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
 impl Replication {
     pub(crate) fn serving_at(&self, context: &Context, now_ns: u64) -> Serving {

@@ -31,7 +31,7 @@ const CHANGE_IN_PROGRESS: &str = "another change is under way";
 
 impl Replication {
     /// Starts a membership change, which completes asynchronously. Returns the affected node.
-    pub fn obey_members(
+    pub(crate) fn obey_members(
         &mut self,
         context: &Context,
         store: &mut Store,

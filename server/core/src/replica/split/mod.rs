@@ -15,7 +15,7 @@
 mod groups;
 mod leader;
 mod node;
-pub mod restart;
+pub(crate) mod restart;
 pub(crate) mod state;
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use replication::group::NodeId;
 
 /// A split of the shards; on the coordinator.
 #[derive(Default)]
-pub struct SplitState {
+pub(crate) struct SplitState {
     /// The roster revision that requested the split.
     revision: u64,
     /// This node's vote and, on the leader, those of its peers. An empty string means yes.

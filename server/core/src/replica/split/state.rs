@@ -95,27 +95,27 @@ pub(super) struct Attempt {
 }
 
 impl SplitState {
-    pub fn wake(&mut self) {
+    pub(crate) fn wake(&mut self) {
         self.wake_ns = Some(0);
     }
 
     /// Whether the node may rely on this core to change no shard.
-    pub fn is_quiesced(&self) -> bool {
+    pub(crate) fn is_quiesced(&self) -> bool {
         self.has_fixed_logs() || self.goal.is_some() && !self.was_busy
     }
 
     #[inline]
-    pub fn has_fixed_logs(&self) -> bool {
+    pub(crate) fn has_fixed_logs(&self) -> bool {
         matches!(self.goal, Some(Goal::Reached(_) | Goal::Switchable(_)))
     }
 
     #[inline]
-    pub fn is_decided(&self) -> bool {
+    pub(crate) fn is_decided(&self) -> bool {
         matches!(self.goal, Some(Goal::Switchable(_)))
     }
 
     /// The progress of the slowest node that this one knows of.
-    pub fn percent(&self) -> u8 {
+    pub(crate) fn percent(&self) -> u8 {
         let others = self.node.lead.iter().flat_map(|lead| lead.votes.values().map(|it| &it.1));
         let votes = others.chain(self.node.vote.iter().map(|((_, vote), _)| vote));
         votes.flatten().copied().min().unwrap_or(0)

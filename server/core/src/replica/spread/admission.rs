@@ -14,7 +14,7 @@ use crate::replica::leadership::Mode;
 use crate::replica::members::Membership;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RoutingDecision {
+pub(crate) enum RoutingDecision {
     Run,
     Wait,
     Moved(NodeId),

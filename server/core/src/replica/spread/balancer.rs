@@ -16,7 +16,7 @@ const LOAD_FLOOR: u64 = 10_000;
 const BYTES_FLOOR: u64 = 64 << 20;
 
 #[derive(Clone, Debug)]
-pub struct Node {
+pub(crate) struct Node {
     pub id: NodeId,
     /// Empty: a zone of its own.
     pub zone: String,
@@ -40,7 +40,7 @@ struct Placement {
     is_fixed: bool,
 }
 
-pub struct Balancer {
+pub(crate) struct Balancer {
     nodes: Vec<Node>,
     /// By node.
     zones: Vec<usize>,
@@ -60,7 +60,7 @@ type PlannedMove = (usize, Vec<usize>, Option<usize>);
 
 impl Balancer {
     /// `reports` has one of each shard, in their order.
-    pub fn new(nodes: Vec<Node>, reports: &[&ShardReport], replicas: usize) -> Balancer {
+    pub(crate) fn new(nodes: Vec<Node>, reports: &[&ShardReport], replicas: usize) -> Balancer {
         let index_of = |id: &NodeId| nodes.iter().position(|node| node.id == *id);
         let weigher = |metric: fn(&ShardReport) -> u64, floor: u64| {
             let sum: u128 = reports.iter().map(|report| u128::from(metric(report))).sum();
@@ -112,30 +112,34 @@ impl Balancer {
     }
 
     /// Moves replicas off dead nodes, to nodes that have fewer than `shards_per_node_max`.
-    pub fn with_dead(self, is_dead: impl Fn(NodeId) -> bool, shards_per_node_max: usize) -> Self {
+    pub(crate) fn with_dead(
+        self,
+        is_dead: impl Fn(NodeId) -> bool,
+        shards_per_node_max: usize,
+    ) -> Self {
         let dead = self.nodes.iter().map(|node| !node.is_leaving && is_dead(node.id)).collect();
         Balancer { dead, shards_per_node_max, ..self }
     }
 
     /// For a dry run: moves do not wait for each other.
-    pub fn without_pace(self) -> Balancer {
+    pub(crate) fn without_pace(self) -> Balancer {
         Balancer { copies_max: usize::MAX, ..self }
     }
 
     /// Copies that a shard is to have.
-    pub fn replicas(&self) -> usize {
+    pub(crate) fn replicas(&self) -> usize {
         self.replicas
     }
 
     /// Counts a move in progress as done.
-    pub fn assume(&mut self, goal: &Goal) {
+    pub(crate) fn assume(&mut self, goal: &Goal) {
         let index_of = |id: &NodeId| self.nodes.iter().position(|node| node.id == *id);
         let voters = goal.voters.iter().filter_map(index_of).collect();
         self.apply((goal.shard.into(), voters, goal.leader.as_ref().and_then(index_of)));
     }
 
     /// The next move, which counts as done from then on. Without `rebalance`, only repairs.
-    pub fn next(&mut self, rebalance: bool, revision: u64) -> Option<Goal> {
+    pub(crate) fn next(&mut self, rebalance: bool, revision: u64) -> Option<Goal> {
         // While any node is down, replicas are not rebalanced.
         let may_move_replicas = rebalance && self.nodes.iter().all(|node| node.is_up);
         let choice = self
@@ -371,7 +375,7 @@ impl Balancer {
 
     /// Whether these voters span fewer zones than they could, so that the balancer would undo a
     /// manual move to them.
-    pub fn lacks_zones(&self, voters: &[NodeId]) -> bool {
+    pub(crate) fn lacks_zones(&self, voters: &[NodeId]) -> bool {
         let all = 0..self.nodes.len();
         let voters: Vec<usize> =
             all.clone().filter(|index| voters.contains(&self.nodes[*index].id)).collect();

@@ -258,6 +258,6 @@ fn is_up(links: &Links, context: &Context, node: NodeId) -> bool {
 }
 
 /// Comma-separated node IDs.
-pub fn list(nodes: &[NodeId]) -> String {
+pub(crate) fn list(nodes: &[NodeId]) -> String {
     nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(",")
 }

@@ -7,9 +7,9 @@
 //! - [`switch`]: entering and leaving this mode. `loans`: a large shard borrows memory.
 //! - `copies`: reads at followers. `split`: new shards. `publications`: pub/sub between nodes.
 
-pub mod admission;
-pub mod balancer;
-pub mod balancing;
+pub(crate) mod admission;
+pub(crate) mod balancer;
+pub(crate) mod balancing;
 mod copies;
 pub mod limits;
 mod loans;

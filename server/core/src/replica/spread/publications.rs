@@ -40,13 +40,13 @@ impl Publications {
     }
 
     /// Whether some peer must be told that it may have missed messages.
-    pub fn has_loss(&mut self, links: &Links, now_ns: u64) -> bool {
+    pub(crate) fn has_loss(&mut self, links: &Links, now_ns: u64) -> bool {
         self.check_links(links, now_ns);
         !self.peers_with_loss.is_empty()
     }
 
     /// `peers` tells whether each is responsive. Returns whether publishers must wait for a link.
-    pub fn broadcast(
+    pub(crate) fn broadcast(
         &mut self,
         (context, links): (&Context, &mut Links),
         peers: impl Iterator<Item = (NodeId, bool)>,

@@ -21,17 +21,17 @@ pub(crate) struct ClientMoves {
 }
 
 impl ClientMoves {
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.unanswered_offers + self.leaving.len() + self.expected == 0
     }
 
     #[inline]
-    pub fn has_leaving(&self) -> bool {
+    pub(crate) fn has_leaving(&self) -> bool {
         !self.leaving.is_empty()
     }
 
     /// Keeps a request that could miss a client in transit. Returns whether it did.
-    pub fn defer(&mut self, requester: Requester, request: &CoreRequest) -> bool {
+    pub(crate) fn defer(&mut self, requester: Requester, request: &CoreRequest) -> bool {
         use CoreRequest::{Clients, KillClients, RedirectTarget};
         let must_wait =
             self.expected > 0 && matches!(request, Clients(_) | KillClients(_) | RedirectTarget(_));

@@ -107,17 +107,17 @@ pub(crate) struct ShardSchedule {
 }
 
 impl ColdValues {
-    pub fn new() -> ColdValues {
+    pub(crate) fn new() -> ColdValues {
         ColdValues { collector: Some(Collector::default()), ..ColdValues::default() }
     }
 
     /// Whether no operation waits.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.waiters.is_empty() && self.fences.is_empty()
     }
 
     /// Returns the waiter's ticket.
-    pub fn enqueue_for(&mut self, waiter: Waiter, reads: Vec<Read>) -> u64 {
+    pub(crate) fn enqueue_for(&mut self, waiter: Waiter, reads: Vec<Read>) -> u64 {
         self.last_ticket += 1;
         self.waiters.insert(self.last_ticket, (reads.len(), waiter));
         for read in reads {
@@ -127,7 +127,7 @@ impl ColdValues {
     }
 
     /// All who want one record share a read.
-    pub fn enqueue(&mut self, read: Read, ticket: Option<u64>) {
+    pub(crate) fn enqueue(&mut self, read: Read, ticket: Option<u64>) {
         let tickets = self.pending.entry(read.reference.id());
         if let MapEntry::Vacant(_) = tickets {
             self.pending_bytes += read.reference.value_bytes();
@@ -138,7 +138,7 @@ impl ColdValues {
     }
 
     #[inline]
-    pub fn sample_hot_key(&mut self, db: u16, entry: &Entry, value_bytes_min: usize) {
+    pub(crate) fn sample_hot_key(&mut self, db: u16, entry: &Entry, value_bytes_min: usize) {
         if self.sample_budget_bytes > entry.key().len() && entry.memory_bytes() >= value_bytes_min {
             self.sample_budget_bytes =
                 self.sample_budget_bytes.saturating_sub(entry.key().len() + size_of::<u64>());
@@ -146,7 +146,7 @@ impl ColdValues {
         }
     }
 
-    pub fn current_stats(&self) -> TieringStats {
+    pub(crate) fn current_stats(&self) -> TieringStats {
         let unreadable = self.shards.values().map(|it| it.unreadable_count as u64).sum();
         TieringStats { pending_reads: self.pending.len() as u64, unreadable, ..self.stats }
     }

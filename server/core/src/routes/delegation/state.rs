@@ -13,7 +13,7 @@ pub(crate) struct Delegations {
 }
 
 impl Delegations {
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.sent == 0 && self.pooled.is_empty()
     }
 }

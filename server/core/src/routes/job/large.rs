@@ -52,7 +52,7 @@ pub(crate) struct Invocation {
 }
 
 impl Invocation {
-    pub fn of(
+    pub(crate) fn of(
         context: &Context,
         connection: &Connection,
         spec: &'static CommandSpec,

@@ -89,7 +89,7 @@ pub(crate) struct JobSlice<'a> {
 
 impl<'a> JobSlice<'a> {
     #[inline]
-    pub fn new(
+    pub(crate) fn new(
         core: &'a mut Core,
         client: JobClient<'a>,
         job: &'a mut Job,
@@ -100,7 +100,7 @@ impl<'a> JobSlice<'a> {
     }
 
     /// Runs the slice with the job's own database and time, then restores the previous ones.
-    pub fn run(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
+    pub(crate) fn run(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
         let (db, unix_ms) = (self.client.db(), self.core.context.now.unix_ms);
         if self.job.touched.is_empty() {
             self.job.unix_ms = unix_ms;

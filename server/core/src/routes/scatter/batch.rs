@@ -60,7 +60,7 @@ pub(crate) struct BatchPlan<'a> {
 
 impl<'a> BatchPlan<'a> {
     /// `None` if the first operation cannot be scattered. `ahead` has the commands of `input`.
-    pub fn new(
+    pub(crate) fn new(
         core: &Core,
         connection: &'a Connection,
         (spec, args): (&'static CommandSpec, Args<'a>),
@@ -116,7 +116,7 @@ impl<'a> BatchPlan<'a> {
     }
 
     /// Whether the batch must follow its client's earlier writes (ADR 90).
-    pub fn is_ordered(&self) -> bool {
+    pub(crate) fn is_ordered(&self) -> bool {
         self.orders_writes && self.totals.writes
     }
 

@@ -13,8 +13,8 @@ pub(super) mod batch;
 mod parts;
 mod passing;
 pub(super) mod rounds;
-pub mod split;
-pub mod state;
+pub(crate) mod split;
+pub(crate) mod state;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

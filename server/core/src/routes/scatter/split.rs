@@ -15,7 +15,7 @@ use engine::reply::{Protocol, Reply};
 
 /// How a command's reply is made from those of its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Merge {
+pub(crate) enum Merge {
     /// The command has one key, and is not split.
     Unsplit,
     Array,
@@ -30,7 +30,7 @@ pub enum Merge {
 impl Merge {
     /// For a command whose keys are independent: how to merge replies, and the arguments per key.
     #[inline]
-    pub fn for_splittable(spec: &CommandSpec, args: Args<'_>) -> Option<(Merge, usize)> {
+    pub(crate) fn for_splittable(spec: &CommandSpec, args: Args<'_>) -> Option<(Merge, usize)> {
         match spec.properties {
             properties if properties.has(Property::SplitsIntoArray) => Some((Merge::Array, 1)),
             properties if properties.has(Property::SplitsIntoSum) => Some((Merge::Sum, 1)),
@@ -43,7 +43,7 @@ impl Merge {
 }
 
 /// One command of a client.
-pub struct Step {
+pub(crate) struct Step {
     pub spec: &'static CommandSpec,
     /// The start and count of its arguments in the scatter's buffer.
     pub arg_range: (u32, u32),
@@ -55,7 +55,7 @@ pub struct Step {
 }
 
 /// Consecutive commands of one client, which share one slot in its reply queue.
-pub struct Batch {
+pub(crate) struct Batch {
     pub conn: ConnId,
     pub ticket: u64,
     pub steps: Range<usize>,
@@ -67,7 +67,7 @@ pub struct Batch {
 }
 
 /// The unread replies of each core.
-pub struct ReplyCursors<'a>(pub Vec<&'a [u8]>);
+pub(crate) struct ReplyCursors<'a>(pub Vec<&'a [u8]>);
 
 impl<'a> ReplyCursors<'a> {
     fn next_reply(&mut self, core: u16) -> &'a [u8] {
@@ -79,7 +79,7 @@ impl<'a> ReplyCursors<'a> {
     }
 
     /// Appends a command's reply. `owners` has the core of each of its parts.
-    pub fn merge(&mut self, merge: Merge, owners: &[u16], out: &mut Vec<u8>) {
+    pub(crate) fn merge(&mut self, merge: Merge, owners: &[u16], out: &mut Vec<u8>) {
         let start = out.len();
         // These replies are the same in RESP3.
         let mut reply = Reply::new(out, Protocol::Resp2);

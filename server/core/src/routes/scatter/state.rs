@@ -21,7 +21,7 @@ use crate::mesh::routing::delegation::LinkRequest;
 use crate::mesh::routing::scatter::{Part, PartReplies, Scatter};
 
 #[derive(Default)]
-pub struct Scatters {
+pub(crate) struct Scatters {
     /// The scatters being built: one for read-only batches, one for batches that write.
     pub(crate) builders: [ScatterBuilder; 2],
     /// The buffers of answered scatters, and one in which parts are grouped.
@@ -46,7 +46,7 @@ pub struct Scatters {
 }
 
 impl Scatters {
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.builders.iter().all(|draft| draft.layout.batches.is_empty())
             && self.sent.is_empty()
             && self.round_queue.is_empty()
@@ -59,7 +59,7 @@ impl Scatters {
         if self.builders[0].layout.batches.is_empty() { u64::MAX } else { self.next_reads_ns }
     }
 
-    pub fn enqueue(&mut self, scatter: Arc<Scatter>) {
+    pub(crate) fn enqueue(&mut self, scatter: Arc<Scatter>) {
         self.round_queue.push(scatter);
         self.is_active = true;
     }
@@ -95,7 +95,7 @@ impl Scatters {
     }
 
     /// At the end of a leader epoch, when the clients are frozen or disconnected.
-    pub fn drop_clients(&mut self) {
+    pub(crate) fn drop_clients(&mut self) {
         (self.builders, self.queued_writes, self.unsized_replies) = Default::default();
         self.sent.clear();
     }
@@ -162,18 +162,18 @@ pub(crate) struct KeyLayout {
 }
 
 impl KeyLayout {
-    pub fn without_keys(spec: &'static CommandSpec, merge: Merge) -> KeyLayout {
+    pub(crate) fn without_keys(spec: &'static CommandSpec, merge: Merge) -> KeyLayout {
         KeyLayout { spec, merge, first_key: 0, key_count: 0, args_per_key: 0 }
     }
 
-    pub fn key_positions(self) -> impl Iterator<Item = usize> {
+    pub(crate) fn key_positions(self) -> impl Iterator<Item = usize> {
         (0..self.key_count).map(move |nth| self.first_key + nth * self.args_per_key)
     }
 }
 
 impl ScatterBuilder {
     /// Adds a command to the batch that is pushed next.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         shards: &Shards,
         client: &Connection,
@@ -237,7 +237,7 @@ impl ScatterBuilder {
     }
 
     /// Groups the parts by owner. `spare_parts` is exchanged for their first buffer.
-    pub fn finish(self, context: &Context, spare_parts: &mut Vec<Part>) -> SentScatter {
+    pub(crate) fn finish(self, context: &Context, spare_parts: &mut Vec<Part>) -> SentScatter {
         let ScatterBuilder { mut scatter, mut layout, .. } = self;
         let mut ends = vec![0; context.config.cores + 1];
         let mut last_shards = vec![u16::MAX; context.config.cores];

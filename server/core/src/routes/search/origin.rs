@@ -172,7 +172,7 @@ fn fan_out_query(core: &mut Core, id: u64, query: Query) {
     }
 }
 
-pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
+pub(crate) fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
     let Some(PendingQuery {
         query: Some(query),
         pending_shards,
@@ -260,7 +260,7 @@ pub(crate) fn on_merged(
 }
 
 /// Ends the queries whose time is over, or whose clients have left.
-pub fn cancel_overdue(core: &mut Core) {
+pub(crate) fn cancel_overdue(core: &mut Core) {
     let now_ns = core.context.now.mono_ns;
     let error = |(id, it): (&u64, &PendingQuery)| {
         let is_client_gone = core.clients.connections.get(it.conn).is_none_or(|client| {
@@ -284,7 +284,7 @@ fn awaits_query(connection: &Connection, id: u64) -> bool {
     matches!(connection.waiting, Waiting::Search(own) if own == id)
 }
 
-pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
+pub(super) fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
     let Some(PendingQuery { conn, spec, began_ns, query, pending_shards, .. }) =
         core.searches.pending.remove(&id)
     else {

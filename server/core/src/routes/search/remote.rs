@@ -35,7 +35,11 @@ const RETRY_NS: (u64, u64) = (50_000_000, 1_600_000_000);
 const SCORED_TAGS_VERSION: u16 = 10;
 
 /// Fails if `node` could not parse the query. It would ask for it again, until the timeout.
-pub fn check_version(replication: &Replication, node: NodeId, task: &Task) -> Result<(), Failure> {
+pub(crate) fn check_version(
+    replication: &Replication,
+    node: NodeId,
+    task: &Task,
+) -> Result<(), Failure> {
     let version = task.query.request.cluster_version();
     let supports =
         |version| replication.links.applied_by(node).is_none_or(|it| it.most.0 >= version);
@@ -54,7 +58,7 @@ pub fn check_version(replication: &Replication, node: NodeId, task: &Task) -> Re
 }
 
 /// Sends a task's query to `node`, or polls for its result with exponential backoff.
-pub fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mut Task) {
+pub(super) fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mut Task) {
     let (now_ns, query) = (context.now.mono_ns, &task.query);
     if task.remote_call.as_ref().is_some_and(|call| call.node != node) {
         cancel(replication, task);
@@ -85,14 +89,14 @@ pub fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mu
 }
 
 /// If the message is lost, the other node stops at the query's deadline.
-pub fn cancel(replication: &mut Replication, task: &Task) {
+pub(super) fn cancel(replication: &mut Replication, task: &Task) {
     if let Some(Call { id, node, .. }) = &task.remote_call {
         send(replication, (*node, task.shard), vec![id.to_le_bytes().into()], SEARCH_REQUEST);
     }
 }
 
 /// Sends a shard's result to the node that requested it.
-pub fn send_result(
+pub(crate) fn send_result(
     core: &mut Core,
     (node, shard): (NodeId, u16),
     id: u64,
@@ -113,7 +117,7 @@ pub fn send_result(
     core.replication.links.send(node, ShardId(shard), &error_message(id.to_le_bytes(), &error));
 }
 
-pub fn receive(core: &mut Core) {
+pub(super) fn receive(core: &mut Core) {
     for (node, shard, kind, body) in core.replication.spread.take_searches() {
         let Some((id, rest)) = body.split_first_chunk() else { continue };
         match (kind, u64::from_le_bytes(*id)) {

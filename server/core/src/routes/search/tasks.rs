@@ -20,7 +20,7 @@ use crate::replica::spread::admission::RoutingDecision;
 use crate::routes::tunnel::redirect::SHARD_DOWN;
 
 /// Advances the tasks round-robin. Waiting ones cost no budget.
-pub fn run(core: &mut Core, budget: &mut Budget) {
+pub(super) fn run(core: &mut Core, budget: &mut Budget) {
     core.searches.has_more = false;
     for _ in 0..core.searches.tasks.len() {
         if budget.is_spent() {
@@ -39,7 +39,7 @@ pub fn run(core: &mut Core, budget: &mut Budget) {
 }
 
 impl Task {
-    pub fn new(
+    pub(crate) fn new(
         requester: Requester,
         id: u64,
         shard: u16,
@@ -59,7 +59,7 @@ impl Task {
         }
     }
 
-    pub fn send_result(self, core: &mut Core, result: Result<Partial, Failure>) {
+    pub(crate) fn send_result(self, core: &mut Core, result: Result<Partial, Failure>) {
         remote::cancel(&mut core.replication, &self);
         match self.requester {
             Requester::Core(origin) => core.searches.send(

@@ -12,7 +12,7 @@
 pub(crate) mod alignment;
 pub(super) mod claims;
 mod loans;
-pub mod state;
+pub(crate) mod state;
 mod wakeup;
 
 use base::limits::WAITING_QUERY_BYTES_MAX;

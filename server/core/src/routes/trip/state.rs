@@ -18,7 +18,7 @@ use crate::mesh::routing::forward::Answers;
 
 /// The trips that this core started.
 #[derive(Default)]
-pub struct Trips {
+pub(crate) struct Trips {
     /// The trips whose shards have not arrived yet, by id.
     requests: Vec<(u64, Purpose)>,
     /// Per borrowed shard: the log index that must be released before the running trip replies.
@@ -54,7 +54,7 @@ pub struct Trips {
 
 impl Trips {
     /// Records that the running trip's replies depend on entry `index` of `shard`.
-    pub fn note_foreign(&mut self, shard: u16, index: u64) {
+    pub(crate) fn note_foreign(&mut self, shard: u16, index: u64) {
         let fence = self.borrowed_fences.entry(shard).or_insert(0);
         *fence = (*fence).max(index);
     }
@@ -82,7 +82,7 @@ impl Trips {
     }
 
     /// Marks the start of an operation on borrowed shards. Returns the trip id.
-    pub fn begin_run(&mut self) -> u64 {
+    pub(crate) fn begin_run(&mut self) -> u64 {
         self.running = true;
         self.next_id()
     }
@@ -117,7 +117,7 @@ impl Trips {
     }
 
     /// Records that a read found its shards unaligned. Returns whether the wait has timed out.
-    pub fn record_unaligned(&mut self, now_ns: u64) -> bool {
+    pub(crate) fn record_unaligned(&mut self, now_ns: u64) -> bool {
         let streak =
             self.unaligned_ns.filter(|(_, last_ns)| now_ns < last_ns + TUNNEL_PRIMARY_NS_MAX);
         let first_ns = streak.map_or(now_ns, |(first_ns, _)| first_ns);
@@ -125,12 +125,12 @@ impl Trips {
         now_ns >= first_ns + TUNNEL_PRIMARY_NS_MAX
     }
 
-    pub fn record_aligned(&mut self, shards: &ShardSet) {
+    pub(crate) fn record_aligned(&mut self, shards: &ShardSet) {
         self.aligned = shards.clone();
         self.unaligned_ns = None;
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.running
     }
 
@@ -160,11 +160,11 @@ impl Trips {
         !self.abandoned.is_empty()
     }
 
-    pub fn can_start(&self, now_ns: u64) -> bool {
+    pub(crate) fn can_start(&self, now_ns: u64) -> bool {
         !self.serves_clients() && now_ns >= self.not_before_ns && !self.has_abandoned()
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.requests.is_empty() && self.unreleased.is_empty()
     }
 }
@@ -192,7 +192,7 @@ pub(crate) struct UnreleasedTrip {
 }
 
 impl UnreleasedTrip {
-    pub fn send_replies(self, context: &mut Context, clients: &mut Clients) {
+    pub(crate) fn send_replies(self, context: &mut Context, clients: &mut Clients) {
         for (core, answers) in self.remote_replies {
             context.outbox.send(core, Message::Answers(answers));
         }

@@ -13,7 +13,7 @@ use crate::clients::Clients;
 use crate::connection::tunnel::{Tunnel, Upstream};
 
 #[derive(Default)]
-pub struct HandshakeLimiter {
+pub(super) struct HandshakeLimiter {
     leader: Option<NodeId>,
     /// Clients that hold a handshake slot.
     in_progress: Vec<ConnId>,

@@ -14,14 +14,14 @@
 //!
 //! This file handles the events of tunnels.
 
-pub mod follower;
+pub(crate) mod follower;
 mod handshakes;
-pub mod redirect;
+pub(crate) mod redirect;
 mod replies;
-pub mod session;
-pub mod silence;
-pub mod state;
-pub mod upstream;
+pub(crate) mod session;
+pub(crate) mod silence;
+pub(crate) mod state;
+pub(crate) mod upstream;
 
 use base::machine::io::{ConnId, OsError, Output};
 use engine::args::{Args, OwnedArgs};

@@ -91,7 +91,7 @@ pub(crate) fn old_leader_scope_error(
         .then(|| "ERR The leader runs an older program, which knows no ports of cores".into())
 }
 
-pub const SHARD_DOWN: &str = "CLUSTERDOWN The cluster is down";
+pub(crate) const SHARD_DOWN: &str = "CLUSTERDOWN The cluster is down";
 
 /// The error that sends a client to the leader of a slot, with per-shard leaders.
 pub(crate) fn moved_to(

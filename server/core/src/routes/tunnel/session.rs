@@ -24,7 +24,7 @@ use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
 
 /// Encodes the client's ID, addresses and age, sent once per connection to the leader.
-pub fn write_client(out: &mut Vec<u8>, connection: &Connection, now: Now) {
+pub(crate) fn write_client(out: &mut Vec<u8>, connection: &Connection, now: Now) {
     let (id, peer) = (connection.client_id.to_string(), connection.peer.to_string());
     let local = connection.local.to_string();
     let age_ms = (now.mono_ns.saturating_sub(connection.created_ns) / 1_000_000).to_string();
@@ -33,7 +33,7 @@ pub fn write_client(out: &mut Vec<u8>, connection: &Connection, now: Now) {
 }
 
 /// Encodes the session state for the client's next command.
-pub fn session_of(connection: &Connection) -> Vec<u8> {
+pub(crate) fn session_of(connection: &Connection) -> Vec<u8> {
     let mut out = Vec::new();
     let db = connection.db.to_string();
     let protocol: &[u8] = if connection.protocol == Protocol::Resp3 { b"3" } else { b"2" };
@@ -65,7 +65,7 @@ pub fn session_of(connection: &Connection) -> Vec<u8> {
 }
 
 /// Encodes the end of a replay, which restores the client's reply mode and open transaction.
-pub fn write_end(out: &mut Vec<u8>, mode: ReplyMode) {
+pub(crate) fn write_end(out: &mut Vec<u8>, mode: ReplyMode) {
     let mode: &[u8] = match mode {
         ReplyMode::On | ReplyMode::Skipping => b"on",
         ReplyMode::Off => b"off",
@@ -75,12 +75,12 @@ pub fn write_end(out: &mut Vec<u8>, mode: ReplyMode) {
 }
 
 /// Whether this is an internal command from a follower or a replay. Clients cannot send these.
-pub fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
+pub(crate) fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
     args.at(0).first() == Some(&0) && (connection.is_tunnelled() || connection.replays_own())
 }
 
 /// Executes an internal command.
-pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
+pub(crate) fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
     connection.uncount_internal_command();
     let result = match (args.at(0), args.len()) {
         (ORIGIN, 3) if connection.is_tunnelled() => set_origin(context, connection, args),

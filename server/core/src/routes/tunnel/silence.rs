@@ -14,7 +14,7 @@ use crate::mesh::message::Silence;
 
 /// Peer activity, tracked while this node leads.
 #[derive(Default)]
-pub struct FollowerLiveness {
+pub(crate) struct FollowerLiveness {
     nodes: BTreeMap<NodeId, PeerActivity>,
 }
 

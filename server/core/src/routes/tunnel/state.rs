@@ -12,7 +12,7 @@ use crate::mesh::routing::follower_read::ReadPoint;
 
 /// The tunnels of a core.
 #[derive(Default)]
-pub struct Tunnels {
+pub(crate) struct Tunnels {
     /// Clients that have a tunnel.
     pub(crate) clients: BTreeSet<ConnId>,
     /// Maps each connection to the leader to its client.
@@ -50,10 +50,10 @@ pub(crate) struct Fence {
 }
 
 /// Attempts to connect are numbered from here on, apart from those of links.
-pub const ATTEMPTS_FROM: u64 = 1 << 63;
+pub(crate) const ATTEMPTS_FROM: u64 = 1 << 63;
 
 impl Tunnels {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.clients.is_empty()
     }
 
@@ -77,12 +77,12 @@ impl Tunnels {
     }
 
     /// Nothing is due once the last tunnel is gone.
-    pub fn next_wake_ns(&self) -> Option<u64> {
+    pub(crate) fn next_wake_ns(&self) -> Option<u64> {
         self.wake_ns.filter(|_| !self.is_empty())
     }
 
     /// Whether a tunnel has something to do.
-    pub fn has_rest(&self) -> bool {
+    pub(crate) fn has_rest(&self) -> bool {
         !self.dirty.is_empty() && !self.is_empty()
     }
 }

@@ -7,7 +7,7 @@ use super::environment::Environment;
 use super::signature::encode;
 use crate::http::{Request, Url};
 
-pub struct Bucket {
+pub(crate) struct Bucket {
     pub name: String,
     /// Empty, or it ends in `/`.
     pub prefix: String,
@@ -17,7 +17,11 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    pub fn new(location: &str, settings: &S3Settings, environment: &Environment) -> Result<Bucket> {
+    pub(crate) fn new(
+        location: &str,
+        settings: &S3Settings,
+        environment: &Environment,
+    ) -> Result<Bucket> {
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let folders = prefix.split('/').filter(|folder| !folder.is_empty());
         if !is_valid_name(name)
@@ -58,11 +62,11 @@ impl Bucket {
         Ok(Bucket { name: name.into(), prefix, region: region.into(), endpoint })
     }
 
-    pub fn object(&self, method: &'static str, name: &str) -> Request<'static> {
+    pub(crate) fn object(&self, method: &'static str, name: &str) -> Request<'static> {
         Request::new(method, self.endpoint.join(&encode(&format!("{}{name}", self.prefix), b"/")))
     }
 
-    pub fn listing(&self, query: String) -> Request<'static> {
+    pub(crate) fn listing(&self, query: String) -> Request<'static> {
         let url = if self.endpoint.path.is_empty() {
             self.endpoint.join("")
         } else {

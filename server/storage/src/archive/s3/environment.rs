@@ -21,10 +21,10 @@ const PARTITIONS: [(&str, &str, &str); 6] = [
 /// Environment variables (upper-case names) and profile settings (lower-case names).
 /// A service's settings have names such as `s3.use_dualstack_endpoint`.
 #[derive(Default)]
-pub struct Environment(pub BTreeMap<String, String>);
+pub(crate) struct Environment(pub BTreeMap<String, String>);
 
 impl Environment {
-    pub fn read() -> Result<Environment> {
+    pub(crate) fn read() -> Result<Environment> {
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             let name = name.into_string().ok().filter(|name| name.starts_with("AWS_"))?;
             Some((name, value.to_str()?.trim().to_owned()))
@@ -52,12 +52,12 @@ impl Environment {
     }
 
     /// An empty value counts as none.
-    pub fn get(&self, name: &str) -> Option<&str> {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
     /// The server's setting, else the first variable, else the profile's setting.
-    pub fn choose<'a>(
+    pub(crate) fn choose<'a>(
         &'a self,
         configured: &'a str,
         variables: &[&str],
@@ -68,7 +68,7 @@ impl Environment {
     }
 
     /// The endpoint that replaces AWS's for a service such as `s3`.
-    pub fn endpoint<'a>(&'a self, configured: &'a str, service: &str) -> Option<&'a str> {
+    pub(crate) fn endpoint<'a>(&'a self, configured: &'a str, service: &str) -> Option<&'a str> {
         let variable = format!("AWS_ENDPOINT_URL_{}", service.to_uppercase());
         let names = [&variable, "AWS_ENDPOINT_URL", &format!("services.{service}.endpoint_url")];
         self.choose(configured, &names, "endpoint_url").filter(|_| {
@@ -76,7 +76,7 @@ impl Environment {
         })
     }
 
-    pub fn aws_endpoint(&self, service: &str, region: &str) -> String {
+    pub(crate) fn aws_endpoint(&self, service: &str, region: &str) -> String {
         let partition = PARTITIONS.into_iter().find(|(prefix, ..)| region.starts_with(prefix));
         let (_, domain, dual_domain) = partition.unwrap_or(("", "amazonaws.com", "api.aws"));
         let fips = if self.is_on(service, "use_fips_endpoint") { "-fips" } else { "" };
@@ -96,7 +96,7 @@ impl Environment {
     }
 
     /// Adds a profile and its `services` section. False if the text lacks that profile.
-    pub fn add_profile(&mut self, text: &str, profile: &str) -> bool {
+    pub(crate) fn add_profile(&mut self, text: &str, profile: &str) -> bool {
         let is_found = self.add_section(text, "", |name| {
             unquote(name.strip_prefix("profile ").unwrap_or(name)) == profile
         });

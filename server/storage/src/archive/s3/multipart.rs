@@ -16,13 +16,13 @@ use super::{S3, checksum_header, is_stored};
 use crate::http::{Request, header};
 
 /// S3's minimum for all parts except the last.
-pub const PART_BYTES_MIN: usize = 5 << 20;
+pub(crate) const PART_BYTES_MIN: usize = 5 << 20;
 
 /// How long single requests are used after one has succeeded where parts had failed.
 const FALLBACK_TIME: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
-pub struct Support {
+pub(super) struct Support {
     is_proven: bool,
     failed_at: Option<Instant>,
 }

@@ -1,6 +1,6 @@
 //! AWS Signature Version 4 in the header `Authorization`, as S3's API reference describes it.
 
-pub use base::acl::token::sigv4::encode;
+pub(crate) use base::acl::token::sigv4::encode;
 use base::acl::token::sigv4::{ALGORITHM, hex, hmac};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
@@ -17,12 +17,17 @@ pub struct Keys {
 }
 
 /// Signs an S3 request. The body is not hashed over TLS.
-pub fn sign<'a>(request: &Request<'a>, keys: &Keys, region: &str, now: Timestamp) -> Request<'a> {
+pub(crate) fn sign<'a>(
+    request: &Request<'a>,
+    keys: &Keys,
+    region: &str,
+    now: Timestamp,
+) -> Request<'a> {
     sign_for("s3", request, keys, region, now)
 }
 
 /// Path and query must be in their canonical form.
-pub fn sign_for<'a>(
+pub(crate) fn sign_for<'a>(
     service: &str,
     request: &Request<'a>,
     keys: &Keys,
@@ -51,7 +56,7 @@ pub fn sign_for<'a>(
     signed.with("authorization", &format!("{ALGORITHM} {proof}"))
 }
 
-pub fn encode_query(mut pairs: Vec<(&str, String)>) -> String {
+pub(crate) fn encode_query(mut pairs: Vec<(&str, String)>) -> String {
     pairs.sort();
     let pairs = pairs.iter().map(|(name, value)| format!("{name}={}", encode(value, b"")));
     pairs.collect::<Vec<_>>().join("&")

@@ -76,7 +76,7 @@ struct Expected {
 }
 
 impl Role {
-    pub fn on_disconnect(&mut self) {
+    pub(crate) fn on_disconnect(&mut self) {
         match self {
             Role::Session { current, .. } => *current = None,
             Role::Publisher(publisher) => *publisher = Publisher::default(),

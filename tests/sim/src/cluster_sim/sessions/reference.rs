@@ -29,7 +29,7 @@ pub(super) struct Frame {
 }
 
 impl Reference {
-    pub fn start() -> Result<Reference, String> {
+    pub(super) fn start() -> Result<Reference, String> {
         let mut config = Config { cores: 1, shards: Some(1), ..Config::default() };
         config.log_segment_bytes = 64 << 20;
         config.checkpoint_log_bytes = 1 << 40;
@@ -40,7 +40,7 @@ impl Reference {
         Ok(Reference { node, now_ns: 1, connections: 0 })
     }
 
-    pub fn connect(&mut self) -> ConnId {
+    pub(super) fn connect(&mut self) -> ConnId {
         let conn = ConnId { index: self.connections, generation: 1 };
         self.connections += 1;
         self.node.add(0, QueuedInput::Accepted(conn));
@@ -48,7 +48,7 @@ impl Reference {
     }
 
     /// Runs one command to its end.
-    pub fn run(&mut self, conn: ConnId, line: &str) -> Result<VecDeque<Frame>, String> {
+    pub(super) fn run(&mut self, conn: ConnId, line: &str) -> Result<VecDeque<Frame>, String> {
         self.node.add(0, QueuedInput::Received(conn, encode_line(line)));
         let mut output = Vec::new();
         self.run_until_idle(conn, &mut output)?;
@@ -95,7 +95,7 @@ pub(super) fn take_frames(bytes: &mut Vec<u8>) -> Result<VecDeque<Frame>, String
 
 impl Frame {
     /// HELLO also names the node's role and the client's ID, so only its protocol counts.
-    pub fn matches(&self, other: &Frame) -> bool {
+    pub(super) fn matches(&self, other: &Frame) -> bool {
         match self.contains("modules") {
             true => {
                 self.bytes[0] == other.bytes[0]
@@ -105,7 +105,7 @@ impl Frame {
         }
     }
 
-    pub fn contains(&self, text: &str) -> bool {
+    pub(super) fn contains(&self, text: &str) -> bool {
         self.bytes.windows(text.len()).any(|it| it == text.as_bytes())
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn small_capacity_bytes(config: &Config, cores_max: u64, seed: u64) -
 }
 
 impl Disk {
-    pub fn set_full(&self, full: bool) {
+    pub(crate) fn set_full(&self, full: bool) {
         self.available.store(if full { 0 } else { u64::MAX }, Ordering::Relaxed);
     }
 
@@ -74,7 +74,7 @@ impl Disk {
 
     /// Additional space that an operation needs. With `is_copy_on_write` (copy-on-write), a log
     /// write briefly needs its own size.
-    pub fn needed_bytes(&self, core: u16, operation: u64, is_copy_on_write: bool) -> u64 {
+    pub(crate) fn needed_bytes(&self, core: u16, operation: u64, is_copy_on_write: bool) -> u64 {
         match self.in_flight.get(&(core, operation)) {
             Some(InFlight::Prepare { size_bytes, recycle: None, .. }) => *size_bytes,
             Some(InFlight::Write { buffer, .. }) if is_copy_on_write => buffer.len() as u64,
@@ -84,7 +84,7 @@ impl Disk {
     }
 
     /// Whether the operation may find the disk full.
-    pub fn takes_space(&self, core: u16, operation: u64) -> bool {
+    pub(crate) fn takes_space(&self, core: u16, operation: u64) -> bool {
         self.is_preparation(core, operation)
             || matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Values(_)))
             || matches!(

@@ -35,7 +35,7 @@ struct Requests {
 
 impl ReplyAges {
     /// Each command of this new connection will have exactly one reply.
-    pub fn watch(&mut self, conn: ConnId) {
+    pub(crate) fn watch(&mut self, conn: ConnId) {
         self.watched.insert(conn, Requests::default());
     }
 

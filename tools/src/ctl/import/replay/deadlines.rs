@@ -31,7 +31,7 @@ end";
 
 type Name = Box<[u8]>;
 
-pub struct Deadlines {
+pub(super) struct Deadlines {
     pub databases: [Database; DATABASE_COUNT],
     /// How far ahead the horizon is.
     hold_ms: i64,
@@ -41,30 +41,30 @@ pub struct Deadlines {
 }
 
 #[derive(Default)]
-pub struct Database {
+pub(super) struct Database {
     keys: HashMap<Name, i64>,
     fields: HashMap<Name, HashSet<Name>>,
 }
 
 impl Deadlines {
-    pub fn new(hold_ms: i64, target_now_ms: i64) -> Deadlines {
+    pub(super) fn new(hold_ms: i64, target_now_ms: i64) -> Deadlines {
         let (horizon_ms, skew_ms) = (target_now_ms + hold_ms, target_now_ms - local_ms());
         Deadlines { databases: Default::default(), hold_ms, horizon_ms, skew_ms }
     }
 
-    pub fn now_ms(&self) -> i64 {
+    pub(super) fn now_ms(&self) -> i64 {
         local_ms() + self.skew_ms
     }
 
     /// Returns the deadline for the target.
-    pub fn defer_key_expiry(&mut self, database: usize, key: &[u8], at_ms: i64) -> i64 {
+    pub(crate) fn defer_key_expiry(&mut self, database: usize, key: &[u8], at_ms: i64) -> i64 {
         let at_ms = at_ms.max(1);
         self.databases[database].keys.insert(key.into(), at_ms);
         if at_ms < self.horizon_ms { at_ms + SHIFT_MS } else { at_ms }
     }
 
     /// Returns the deadline for the target.
-    pub fn defer_field_expiry<'a>(
+    pub(crate) fn defer_field_expiry<'a>(
         &mut self,
         (database, key): (usize, &[u8]),
         fields: impl Iterator<Item = &'a [u8]>,
@@ -75,7 +75,7 @@ impl Deadlines {
         at_ms.clamp(1, SHIFT_MS - 1) + SHIFT_MS
     }
 
-    pub fn copy(&mut self, from: (usize, &[u8]), to: (usize, &[u8])) {
+    pub(super) fn copy(&mut self, from: (usize, &[u8]), to: (usize, &[u8])) {
         let Database { keys, fields } = &self.databases[from.0];
         let (at_ms, names) = (keys.get(from.1).copied(), fields.get(from.1).cloned());
         self.databases[to.0].keys.extend(at_ms.map(|at_ms| (to.1.into(), at_ms)));
@@ -83,7 +83,7 @@ impl Deadlines {
     }
 
     /// Moves the horizon on, once a tenth of its distance is used up.
-    pub fn advance(&mut self, target: &mut Target) -> Result<()> {
+    pub(super) fn advance(&mut self, target: &mut Target) -> Result<()> {
         let next_ms = self.now_ms() + self.hold_ms;
         if next_ms - self.horizon_ms > self.hold_ms / 10 {
             self.send_key_deadlines(self.horizon_ms..next_ms, SHIFT_MS, target)?;
@@ -94,7 +94,7 @@ impl Deadlines {
     }
 
     /// Waits for the target. Fails if a key may have expired there before a command for it ran.
-    pub fn check(&self, target: &mut Target) -> Result<()> {
+    pub(super) fn check(&self, target: &mut Target) -> Result<()> {
         target.finish()?;
         let passed = self.horizon_ms..=self.now_ms();
         let mut keys = self.databases.iter().flat_map(|database| &database.keys);
@@ -107,7 +107,7 @@ impl Deadlines {
     }
 
     /// Restores all true deadlines.
-    pub fn release(&self, target: &mut Target) -> Result<()> {
+    pub(super) fn release(&self, target: &mut Target) -> Result<()> {
         self.send_key_deadlines(0..self.horizon_ms, 0, target)?;
         let shift = SHIFT_MS.to_string();
         for (number, database) in self.databases.iter().enumerate() {
@@ -140,12 +140,12 @@ impl Deadlines {
 }
 
 impl Database {
-    pub fn forget(&mut self, key: &[u8]) {
+    pub(super) fn forget(&mut self, key: &[u8]) {
         self.keys.remove(key);
         self.fields.remove(key);
     }
 
-    pub fn forget_fields(&mut self, key: &[u8], names: &[&[u8]]) {
+    pub(crate) fn forget_fields(&mut self, key: &[u8], names: &[&[u8]]) {
         let Some(held) = self.fields.get_mut(key) else { return };
         for name in names {
             held.remove(*name);

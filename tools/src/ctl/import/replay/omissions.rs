@@ -13,7 +13,7 @@ use crate::ctl::import::commands::Key;
 use crate::ctl::import::support::{describe_key, size_refusal};
 
 #[derive(Default)]
-pub struct Omissions {
+pub(crate) struct Omissions {
     /// `None` unless the operator has waived such keys.
     pub limit: Option<PieceLimit>,
     /// With their databases.
@@ -22,7 +22,12 @@ pub struct Omissions {
 
 impl Omissions {
     /// Whether a key's new value is left out.
-    pub fn omits_value(&mut self, database: usize, key: &Key<'_>, expanded_bytes: u64) -> bool {
+    pub(crate) fn omits_value(
+        &mut self,
+        database: usize,
+        key: &Key<'_>,
+        expanded_bytes: u64,
+    ) -> bool {
         let Some(limit) = self.limit else { return false };
         let name = (database, key.name.to_vec());
         let Some(cause) = size_refusal(limit, key.encoding, key.value, expanded_bytes) else {
@@ -36,7 +41,7 @@ impl Omissions {
     }
 
     /// Whether a source's command is left out, because it changes only such keys.
-    pub fn omits_command(&mut self, command: &Command<'_>) -> Result<bool> {
+    pub(crate) fn omits_command(&mut self, command: &Command<'_>) -> Result<bool> {
         if self.keys.is_empty() {
             return Ok(false);
         }

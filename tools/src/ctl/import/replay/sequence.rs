@@ -17,7 +17,7 @@ const IGNORED: [&str; 7] =
     ["PING", "REPLCONF", "PUBLISH", "SPUBLISH", "SCRIPT", "XIDMPRECORD", "BLESS"];
 
 #[derive(Default)]
-pub struct Sequence {
+pub(crate) struct Sequence {
     /// The bytes after the last complete command. The caller appends to them.
     pub window: Vec<u8>,
     /// The offset of the window; after an error, that of the command.
@@ -32,7 +32,7 @@ struct State {
     queued: Option<Vec<(usize, OwnedArgs)>>,
 }
 
-pub struct Command<'a> {
+pub(crate) struct Command<'a> {
     pub database: usize,
     pub args: Args<'a>,
     /// More commands of its transaction follow.
@@ -40,16 +40,19 @@ pub struct Command<'a> {
 }
 
 impl Sequence {
-    pub fn starting_at(offset: u64) -> Sequence {
+    pub(crate) fn starting_at(offset: u64) -> Sequence {
         Sequence { offset, ..Sequence::default() }
     }
 
-    pub fn is_in_transaction(&self) -> bool {
+    pub(crate) fn is_in_transaction(&self) -> bool {
         self.state.queued.is_some()
     }
 
     /// Visits the complete commands of the window. Those of a transaction wait for its EXEC.
-    pub fn drain(&mut self, visit: &mut impl FnMut(&Command<'_>) -> Result<()>) -> Result<()> {
+    pub(crate) fn drain(
+        &mut self,
+        visit: &mut impl FnMut(&Command<'_>) -> Result<()>,
+    ) -> Result<()> {
         let mut at = 0;
         loop {
             let len = match aof::command(&self.window[at..], &mut self.arg_ranges) {
@@ -108,7 +111,7 @@ fn string_command(args: Args<'_>) -> Option<OwnedArgs> {
 
 impl Command<'_> {
     /// Fails unless Quoring can replay the command. A script might set deadlines unseen.
-    pub fn spec(&self) -> Result<&'static CommandSpec> {
+    pub(crate) fn spec(&self) -> Result<&'static CommandSpec> {
         let Command { database, args, .. } = *self;
         ensure!(database < DATABASE_COUNT, "{} in database {database}", describe(args));
         let found = if args.is(0, "RESTORE-ASKING") {

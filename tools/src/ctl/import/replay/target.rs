@@ -17,7 +17,7 @@ use engine::types::bloom;
 
 use crate::ctl::client::{Link, Refusal, Server, Value, encode, is_transient, unless_transient};
 use crate::ctl::failover::Failover;
-pub use crate::ctl::unfinished::MIGRATION as MARKER;
+pub(crate) use crate::ctl::unfinished::MIGRATION as MARKER;
 
 /// A transaction of this size takes the server some milliseconds.
 const BATCH_BYTES: usize = 256 * 1024;
@@ -32,7 +32,7 @@ const EXPECTED_ERRORS: [&str; 4] =
 
 const ROLLBACK_ON: [&str; 3] = ["CLIENT", "ROLLBACK", "ON"];
 
-pub struct Target {
+pub(super) struct Target {
     pub(super) failover: Failover,
     /// False if the cluster's version or the user's rights lack CLIENT ROLLBACK.
     rolls_back: bool,
@@ -59,7 +59,7 @@ struct Batch {
 }
 
 impl Target {
-    pub fn open(server: &Server) -> Result<Target> {
+    pub(super) fn open(server: &Server) -> Result<Target> {
         let mut target = Target {
             failover: Failover::open(server)?.allowing_lossy_restarts(),
             rolls_back: false,
@@ -82,7 +82,7 @@ impl Target {
         Ok(Target { link: Some(link), ..target })
     }
 
-    pub fn send(&mut self, database: usize, args: &[&[u8]]) -> Result<()> {
+    pub(super) fn send(&mut self, database: usize, args: &[&[u8]]) -> Result<()> {
         if self.open_batch.count == 0 {
             // Delete the marker first, since a SWAPDB in the batch would move it. `flush` sets it
             // again.
@@ -92,19 +92,19 @@ impl Target {
         self.flush_if_full()
     }
 
-    pub fn flush_if_full(&mut self) -> Result<()> {
+    pub(crate) fn flush_if_full(&mut self) -> Result<()> {
         let bytes_max = if self.keeps_together { TRANSACTION_BYTES_MAX } else { BATCH_BYTES };
         if self.open_batch.bytes.len() < bytes_max { Ok(()) } else { self.flush() }
     }
 
     /// Waits until all commands have run.
-    pub fn finish(&mut self) -> Result<()> {
+    pub(super) fn finish(&mut self) -> Result<()> {
         self.flush()?;
         self.await_in_flight()
     }
 
     /// Runs a command at the leader, after all that was sent. It may run more than once.
-    pub fn query(&mut self, database: usize, args: &[&str]) -> Result<Value> {
+    pub(super) fn query(&mut self, database: usize, args: &[&str]) -> Result<Value> {
         self.finish()?;
         retry(&mut self.failover, |mut link| {
             link.ask(&["SELECT", &database.to_string()])?;
@@ -117,7 +117,7 @@ impl Target {
         })
     }
 
-    pub fn is_untouched(&self) -> bool {
+    pub(crate) fn is_untouched(&self) -> bool {
         self.sent_count == 0 && !self.was_unfinished
     }
 
@@ -195,7 +195,7 @@ impl Target {
 }
 
 /// The name and the first argument of a command, for errors.
-pub fn describe(args: Args<'_>) -> String {
+pub(super) fn describe(args: Args<'_>) -> String {
     let show = |word: &[u8]| word[..word.len().min(NAME_BYTES_MAX)].escape_ascii().to_string();
     args.iter_from(0).take(2).map(show).collect::<Vec<_>>().join(" ")
 }

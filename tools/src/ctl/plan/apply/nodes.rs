@@ -27,7 +27,7 @@ use crate::ctl::wait::wait_until;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args)]
-pub struct Access {
+pub(super) struct Access {
     /// Shell command that runs `quoring-ctl install` on $HOST; it gets further arguments
     #[arg(long, value_name = "COMMAND", env = "QUORING_INSTALL_COMMAND")]
     #[arg(default_value = r#"ssh "$HOST" sudo quoring-ctl install"#)]
@@ -41,14 +41,14 @@ pub struct Access {
     pub wait: u64,
 }
 
-pub struct Member {
+pub(super) struct Member {
     pub host: String,
     pub server: Server,
     pub info: Info,
 }
 
 /// A running value that is not the plan's.
-pub struct Mismatch {
+pub(super) struct Mismatch {
     pub name: String,
     pub planned: String,
     running: String,
@@ -57,7 +57,7 @@ pub struct Mismatch {
 
 /// All members, the leader last, so that it restarts only once. Fails unless the plan's hosts are
 /// exactly the members, and all are up. Corrects the login if a pending password has taken effect.
-pub fn survey(folder: &Folder, login: &mut Server) -> Result<Vec<Member>> {
+pub(crate) fn survey(folder: &Folder, login: &mut Server) -> Result<Vec<Member>> {
     let (port, mut members) = (folder.plan.config()?.tls.port, Vec::new());
     for host in &folder.plan.hosts {
         let fetch = |host: &String, login: &Server| {
@@ -121,7 +121,7 @@ fn is_bound_as_planned(planned: &str, running: &str) -> bool {
 
 impl Member {
     /// Fails for a setting that cannot be changed one node at a time.
-    pub fn mismatches(&self, bundle: &Bundle) -> Result<Vec<Mismatch>> {
+    pub(crate) fn mismatches(&self, bundle: &Bundle) -> Result<Vec<Mismatch>> {
         let (mut link, mut found) = (Link::open(&self.server)?, Vec::new());
         let defaults = bundle
             .dropped
@@ -155,7 +155,7 @@ impl Member {
     }
 
     /// Describes the dropped settings that `apply` removes from the files without resetting them.
-    pub fn notes(&self, bundle: &Bundle) -> Result<Vec<String>> {
+    pub(super) fn notes(&self, bundle: &Bundle) -> Result<Vec<String>> {
         let mut notes = Vec::new();
         for row in bundle.dropped.iter().filter_map(|name| settings::find(name)) {
             let name = row.name;
@@ -170,12 +170,12 @@ impl Member {
         Ok(notes)
     }
 
-    pub fn set(&self, name: &str, value: &str) -> Result<()> {
+    pub(super) fn set(&self, name: &str, value: &str) -> Result<()> {
         command(&self.server, &["CONFIG", "SET", name, value]).map(drop)
     }
 
     /// The node would do so within seconds. This way a certificate that it refuses is an error.
-    pub fn reload_certificate(&self) -> Result<()> {
+    pub(crate) fn reload_certificate(&self) -> Result<()> {
         let path = setting(&self.server, "tls-cert-file").context("CONFIG GET fails")?;
         self.set("tls-cert-file", &path)
     }
@@ -191,7 +191,7 @@ impl fmt::Display for Mismatch {
 
 impl Access {
     /// The names of the files and settings in which a machine differs from its bundle.
-    pub fn compare(&self, bundle: &Bundle) -> Result<Vec<String>> {
+    pub(super) fn compare(&self, bundle: &Bundle) -> Result<Vec<String>> {
         let output = self.install(bundle, "--compare")?;
         ensure!(
             output.lines().any(|line| line.trim_end() == COMPARED),
@@ -204,12 +204,12 @@ impl Access {
             .collect())
     }
 
-    pub fn reconfigure(&self, bundle: &Bundle) -> Result<()> {
+    pub(super) fn reconfigure(&self, bundle: &Bundle) -> Result<()> {
         self.install(bundle, "--reconfigure").map(drop)
     }
 
     /// Restarts a node once the cluster can spare it, and waits until it counts again.
-    pub fn restart(&self, member: &Member, out: &mut impl Write) -> Result<()> {
+    pub(super) fn restart(&self, member: &Member, out: &mut impl Write) -> Result<()> {
         let (Member { host, server, .. }, node) = (member, node_of(&member.info));
         let run_id = || {
             anyhow::Ok(

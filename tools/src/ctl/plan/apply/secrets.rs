@@ -16,13 +16,16 @@ use super::{Options, report};
 use crate::ctl::client::{Link, Server};
 use crate::ctl::rotate::{self, Common};
 
-pub struct Request {
+pub(super) struct Request {
     secret: &'static str,
     value: String,
 }
 
 /// The changes that the flags ask for, and those that an earlier run has left unfinished.
-pub fn requests(options: &Options, Folder { kit, plan, .. }: &Folder) -> Result<Vec<Request>> {
+pub(super) fn requests(
+    options: &Options,
+    Folder { kit, plan, .. }: &Folder,
+) -> Result<Vec<Request>> {
     ensure!(
         !options.new_key || !kit.has(STANDBYS) && !plan.settings.contains_key(STANDBY_OF),
         "a primary and its standby share their key. Change it in both kits by hand, as the \
@@ -56,7 +59,7 @@ pub fn requests(options: &Options, Folder { kit, plan, .. }: &Folder) -> Result<
 }
 
 impl Request {
-    pub fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let consequence = match self.secret {
             PASSWORD => "; clients of the user default need it for their next login",
             _ => "",
@@ -65,7 +68,7 @@ impl Request {
     }
 
     /// A new key also becomes the first of the kit's keys, and so of each bundle's.
-    pub fn record(&self, Folder { kit, .. }: &Folder) -> Result<()> {
+    pub(super) fn record(&self, Folder { kit, .. }: &Folder) -> Result<()> {
         files::replace(&kit.path(&pending(self.secret)), &self.value)?;
         let current = kit.read(self.secret)?;
         if self.secret == DATA_KEY && !current.starts_with(&self.value) {
@@ -76,7 +79,7 @@ impl Request {
 }
 
 /// Gives the cluster each pending secret, and makes that the kit's. Returns whether there was any.
-pub fn finish_pending(
+pub(crate) fn finish_pending(
     Folder { kit, .. }: &Folder,
     server: &Server,
     wait_s: u64,

@@ -19,7 +19,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The node's state, in a sentence. Fails with the reason if the node cannot take part.
-pub fn await_start(config: &Config) -> Result<String> {
+pub(crate) fn await_start(config: &Config) -> Result<String> {
     let server = local_server(config)?;
     wait_until(POLL_INTERVAL, |waited| {
         let info = command(&server, &["INFO", "server", "replication"]).map(|it| Info::parse(&it));

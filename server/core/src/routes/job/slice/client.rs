@@ -36,7 +36,7 @@ pub(crate) enum JobClient<'a> {
 
 impl JobClient<'_> {
     #[inline]
-    pub fn db(&self) -> u16 {
+    pub(crate) fn db(&self) -> u16 {
         match self {
             JobClient::Local(connection) => connection.db,
             JobClient::Remote { head, .. } => head.db,
@@ -44,7 +44,7 @@ impl JobClient<'_> {
     }
 
     #[inline]
-    pub fn set_db(&mut self, db: u16) {
+    pub(crate) fn set_db(&mut self, db: u16) {
         match self {
             JobClient::Local(connection) if connection.db == db => {}
             JobClient::Local(connection) => connection.change_session(SessionChange::Database(db)),
@@ -53,7 +53,7 @@ impl JobClient<'_> {
     }
 
     #[inline]
-    pub fn protocol(&self) -> Protocol {
+    pub(crate) fn protocol(&self) -> Protocol {
         match self {
             JobClient::Local(connection) => connection.protocol,
             JobClient::Remote { head, .. } => head.protocol,
@@ -61,7 +61,7 @@ impl JobClient<'_> {
     }
 
     #[inline]
-    pub fn set_protocol(&mut self, protocol: Protocol) {
+    pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
         match self {
             JobClient::Local(connection) if connection.protocol == protocol => {}
             JobClient::Local(connection) => {
@@ -72,7 +72,7 @@ impl JobClient<'_> {
     }
 
     #[inline]
-    pub fn command_count(&mut self) -> &mut u64 {
+    pub(crate) fn command_count(&mut self) -> &mut u64 {
         match self {
             JobClient::Local(connection) => &mut connection.commands_total,
             JobClient::Remote { script_calls, .. } => script_calls,
@@ -80,28 +80,28 @@ impl JobClient<'_> {
     }
 
     #[inline]
-    pub fn connection(&self) -> Option<&Connection> {
+    pub(crate) fn connection(&self) -> Option<&Connection> {
         match self {
             JobClient::Local(connection) => Some(connection),
             JobClient::Remote { .. } => None,
         }
     }
 
-    pub fn peer(&self) -> SocketAddr {
+    pub(crate) fn peer(&self) -> SocketAddr {
         match self {
             JobClient::Local(connection) => connection.peer,
             JobClient::Remote { delegation, .. } => delegation.addresses.0,
         }
     }
 
-    pub fn user(&self) -> &base::acl::user::User {
+    pub(crate) fn user(&self) -> &base::acl::user::User {
         match self {
             JobClient::Local(connection) => connection.login.user(),
             JobClient::Remote { delegation, .. } => &delegation.user,
         }
     }
 
-    pub fn logged(&self) -> LoggedClient<'_> {
+    pub(crate) fn logged(&self) -> LoggedClient<'_> {
         match self {
             JobClient::Local(connection) => LoggedClient::Local(connection),
             JobClient::Remote { delegation, head, .. } => {
@@ -112,7 +112,7 @@ impl JobClient<'_> {
 
     /// Checks the client's rights to a command of the job.
     #[inline]
-    pub fn check(
+    pub(crate) fn check(
         &self,
         context: &mut Context,
         (spec, args): (&'static CommandSpec, Args<'_>),
@@ -136,7 +136,7 @@ impl JobClient<'_> {
 
     /// Runs a command as EXEC does, and appends its reply to `out`.
     #[inline]
-    pub fn execute(
+    pub(crate) fn execute(
         &mut self,
         core: &mut Core,
         (spec, args): (&'static CommandSpec, Args<'_>),

@@ -20,7 +20,7 @@ const CURSORS_MAX: usize = 128;
 const MAXMEMORY_DIVISOR: usize = 10;
 
 #[derive(Default)]
-pub struct Cursors(BTreeMap<i64, OpenCursor>);
+pub(crate) struct Cursors(BTreeMap<i64, OpenCursor>);
 
 struct OpenCursor {
     records: Cursor,
@@ -29,13 +29,13 @@ struct OpenCursor {
     expires_ns: u64,
 }
 
-pub fn core_of(context: &Context, cursor: i64) -> u16 {
+pub(crate) fn core_of(context: &Context, cursor: i64) -> u16 {
     cursor.rem_euclid(context.config.cores as i64) as u16
 }
 
 impl Cursors {
     /// Opens a cursor over `records`, and returns the reply with its first rows.
-    pub fn open(
+    pub(crate) fn open(
         &mut self,
         context: &mut Context,
         request: &Request,
@@ -76,7 +76,7 @@ impl Cursors {
         Ok(reply)
     }
 
-    pub fn handle_request(
+    pub(crate) fn handle_request(
         &mut self,
         request: &CursorRequest,
         now_ns: u64,
@@ -103,16 +103,16 @@ impl Cursors {
     }
 
     /// This core's part of the result of FT.INFO.
-    pub fn counts(&mut self, context: &Context, request: &Request) -> Partial {
+    pub(crate) fn counts(&mut self, context: &Context, request: &Request) -> Partial {
         self.close_orphans(context);
         cursor_counts(self.0.len(), CURSORS_MAX, self.count_of(&request.schema))
     }
 
-    pub fn next_expiry_ns(&self) -> Option<u64> {
+    pub(crate) fn next_expiry_ns(&self) -> Option<u64> {
         self.0.values().map(|it| it.expires_ns + super::TICK_NS).min()
     }
 
-    pub fn expire(&mut self, now_ns: u64) {
+    pub(crate) fn expire(&mut self, now_ns: u64) {
         self.0.retain(|_, it| now_ns < it.expires_ns);
     }
 

@@ -1,6 +1,6 @@
 //! The search queries in progress on a core, and its open cursors.
 
-pub mod cursors;
+pub(crate) mod cursors;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -21,17 +21,17 @@ use crate::replica::shard::ReplicaState;
 
 /// The estimated time that a turn (event loop iteration) gives to indexing changed keys, and again
 /// to queries.
-pub const SLICE_NS: usize = 1_000_000;
+pub(crate) const SLICE_NS: usize = 1_000_000;
 
 /// The period of timeouts and retries.
-pub const TICK_NS: u64 = 10_000_000;
+pub(crate) const TICK_NS: u64 = 10_000_000;
 
 /// The queries of a core's clients that run at once. Each has a task in every shard.
-pub const QUERIES_MAX: usize = 1024;
+pub(crate) const QUERIES_MAX: usize = 1024;
 
 /// A backfill pauses once usage exceeds `maxmemory` by one part in this many. Writes may overshoot
 /// as far, and a full server must be able to rebuild its indexes after a restart.
-pub const OVERSHOOT_DIVISOR: u64 = 64;
+pub(crate) const OVERSHOOT_DIVISOR: u64 = 64;
 
 #[derive(Default)]
 pub(crate) struct Searches {
@@ -59,7 +59,7 @@ pub(crate) struct Searches {
 }
 
 /// A command of this core's client.
-pub struct PendingQuery {
+pub(crate) struct PendingQuery {
     pub conn: ConnId,
     pub spec: &'static CommandSpec,
     pub protocol: Protocol,
@@ -72,7 +72,7 @@ pub struct PendingQuery {
 }
 
 /// A query's part on one of this core's shards.
-pub struct Task {
+pub(crate) struct Task {
     pub requester: Requester,
     pub id: u64,
     pub shard: u16,
@@ -89,13 +89,13 @@ pub struct Task {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Requester {
+pub(crate) enum Requester {
     Core(u16),
     Node(NodeId),
 }
 
 /// A request to a shard's leader.
-pub struct Call {
+pub(crate) struct Call {
     /// Random, so that an answer to an earlier process is ignored.
     pub id: u64,
     pub node: NodeId,
@@ -116,7 +116,7 @@ pub(crate) struct IdleIndexes {
 
 impl Searches {
     #[inline]
-    pub fn wake_ns(&self) -> u64 {
+    pub(crate) fn wake_ns(&self) -> u64 {
         match () {
             () if !self.is_active => u64::MAX,
             () if self.has_more || !self.local_messages.is_empty() => 0,
@@ -130,7 +130,7 @@ impl Searches {
         }
     }
 
-    pub fn send(&mut self, context: &mut Context, to: u16, message: SearchMessage) {
+    pub(crate) fn send(&mut self, context: &mut Context, to: u16, message: SearchMessage) {
         self.is_active = true;
         match to == context.id {
             true => self.local_messages.push_back(message),
@@ -139,6 +139,6 @@ impl Searches {
     }
 }
 
-pub fn too_many_queries_error() -> String {
+pub(crate) fn too_many_queries_error() -> String {
     format!("ERR too many search queries are running: the limit is {QUERIES_MAX} for each core")
 }
