@@ -13,9 +13,11 @@
 //! - [`defrag`]: moves data out of sparse memory pages.
 //! - [`system`]: users and libraries, beside the keys.
 //! - [`classes`]: the classes of keyspace notifications.
-//! - [`rdb`]: values and files in Redis's format.
+//! - [`replay`]: applies effects to a shard.
+//! - [`rdb`], [`rdb_file`]: values and files in Redis's format.
+//! - [`codec`]: numbers and strings in stored formats. [`shared`]: large strings with many holders.
 //! - [`args`], [`reply`], [`error`], [`number`], [`slot`], [`hash`], [`rng`]: utilities.
-//! - [`mod@search`]: secondary indexes, and the FT commands. [`modules`]: MODULE LIST.
+//! - [`mod@search`]: secondary indexes.
 //! - [`settings`]: configuration; [`limits`]: fixed bounds.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.

@@ -32,8 +32,8 @@ pub(crate) const LANGUAGES: &[(&str, Language)] = {
 };
 
 /// The default of Lucene and Redis.
-pub(crate) const STOPWORDS: &str = "a an and are as at be but by for if in into is it no not of on or \
-                             such that the their then there these they this to was will with";
+pub(crate) const STOPWORDS: &str = "a an and are as at be but by for if in into is it no not of \
+    on or such that the their then there these they this to was will with";
 
 pub(crate) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'\\' | 0x80..)

@@ -6,6 +6,9 @@
 //!   with [`set_store`], [`hash_expiry`], [`stream`].
 //! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
 //!   `vector`. Built on sorted sets: [`geo`].
+//! - The extension types: `json`, [`series`], `bloom`, `sketch` and `suggestions`. `search`: the FT
+//!   commands that hold all shards. `modules`: MODULE LIST.
+//! - `needs`: the values on disk that a command requires.
 //! - [`events`]: keyspace events and tracked reads of a command.
 //! - [`dump`], [`migrate`], [`export`]: values to and from other servers.
 //! - [`memory`], [`debug`]: memory use and layout of keys. [`slots`]: keys by slot.

@@ -1,11 +1,8 @@
 //! Effects: the data changes that commands write to the log. `FORMAT.md` has the format.
 //!
 //! - [`log`]: collects the effects of a turn.
-//! - [`decode`]: reads them back.
-//! - [`apply`]: replays them on a shard.
-//! - [`cut`]: a restore point that is consistent across all shards.
+//! - [`decode`]: reads them back. [`crate::replay`] applies them.
 //! - [`outcome`]: the reply of a forwarded command, beside its effects.
-//! - [`relay`]: the effects that a standby copies from its upstream database.
 //! - [`removal`]: one effect for many removed elements.
 
 pub mod decode;

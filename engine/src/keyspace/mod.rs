@@ -4,6 +4,7 @@
 //! - [`space`]: a command's view, and every read.
 //! - Mutators: [`key`], [`string`], [`hash`], [`set`], [`list`], [`zset`], [`stream`],
 //!   [`expiring_hash`]; [`update`] is how a collection is looked up and changed.
+//! - `editor`: access to the values of extension types. `series`: labels and rules of time series.
 //! - [`entry`]: a key and its value in one allocation.
 //! - [`garbage`]: lazy freeing; [`eviction`]: `maxmemory`, using the LRU/LFU data of [`access`].
 //! - `undo_log`, `undo`: rollback of scripts.

@@ -5,8 +5,7 @@
 //! - [`template`], `bitmap`: hashes with shared field names, and compressed bitmaps.
 //! - [`foreign`]: what Quoring lacks, and skips. [`compressed`]: files that are compressed whole.
 //! - `build`: items into a value; `write`: a value into plain encodings.
-//! - [`file`](mod@file): the records of a file. [`writer`]: keys into a file.
-//! - [`libraries`]: the payload of FUNCTION DUMP. [`aof`]: append-only files.
+//! - [`crate::rdb_file`] reads and writes whole files.
 //!
 //! Invariant: a count or length in the input never reserves memory. Only decoded content does.
 //! The trailing zeros of a bitmap are content, within the reader's budget.

@@ -1,8 +1,9 @@
-//! The FT commands (ADR 82). The crate `search` has the indexes and queries themselves.
+//! Search in a shard (ADR 82). The crate `search` has the indexes and queries themselves, and
+//! `command::search` has the handlers.
 //!
 //! - `catalog`: the definitions, in the system keyspace. `indexes`: a shard's indexes.
-//! - `documents`: hashes and JSON as indexes read them. `rows`: the command table.
-//! - `commands`: handlers that hold all shards. `replies`, `info`, `profile`: replies of queries.
+//! - `documents`: hashes and JSON as indexes read them.
+//! - `replies`, `info`, `profile`: the replies of queries.
 //! - `lexicon`: synonyms and dictionaries, in the system keyspace. `temporary`: idle indexes.
 
 pub(crate) mod catalog;

@@ -4,7 +4,7 @@
 //! that the log carries and that only the type interprets. Its image is a sequence of edits. Undo
 //! and checkpoints keep copy-on-write snapshots.
 //!
-//! - `extension`: a value in memory. `editor`: access for command handlers.
+//! - `extension`: a value in memory. `value`: the value of any key.
 //! - `image`: whole images, and the pieces of a checkpoint. `bitmap`: copy-on-write pages.
 
 pub(crate) mod bitmap;

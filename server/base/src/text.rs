@@ -13,7 +13,8 @@ pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = decode_lossy(bytes);
     let is_invalid = |line: &str| {
-        line.contains(char::REPLACEMENT_CHARACTER) && !line.trim_start().starts_with(['#', ';'])
+        line.contains([char::REPLACEMENT_CHARACTER, '\0'])
+            && !line.trim_start().starts_with(['#', ';'])
     };
     match text.lines().position(is_invalid) {
         Some(index) => {
@@ -41,6 +42,7 @@ mod tests {
             assert_eq!(decode(bytes).unwrap(), "user \u{e9}");
         }
         assert!(decode(b" # caf\xe9\nuser a").is_ok());
+        assert!(decode(&little[2..]).is_err());
         let error = decode(b"# a\nuser caf\xe9").unwrap_err();
         assert_eq!(error.to_string(), "line 2 is not valid UTF-8");
     }

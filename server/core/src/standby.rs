@@ -1,5 +1,5 @@
 //! A core's state in a standby: a read-only database that replays another database's archive.
-//! `core/standby.rs` drives it.
+//! `backup/standby.rs` drives it.
 //!
 //! The coordinator (core 0) alternates between a cycle, in which all cores apply their batches and
 //! report their positions, and a step, in which a background thread reads the next batches.

@@ -25,7 +25,7 @@ use super::mesh::{Mesh, Packet};
 use super::ring::Ring;
 use super::shared::{CoreId, Shared};
 use super::socket::CoreListeners;
-use super::stand_in::{CoreState, Lender, Seat, StandIns};
+use super::stand_in::{AsSleeper, CoreState, SleeperCell, StandIns};
 use super::timer::{self, Wait};
 use super::token::{Completion, Kind, Token};
 use super::turn_marks::TurnMark;
@@ -44,10 +44,10 @@ pub(crate) struct Driver<M: Drives> {
     jobs: Jobs,
     state: CoreState<M>,
     /// `None` if only this thread may run the machine.
-    lender: Option<Lender<M>>,
+    as_sleeper: Option<AsSleeper<M>>,
     stand_ins: StandIns,
     /// One for each core.
-    seats: Arc<[Seat]>,
+    cells: Arc<[SleeperCell]>,
     turn_mark: Arc<TurnMark>,
     core: CoreId,
     shared: Arc<Shared>,
@@ -75,10 +75,10 @@ impl<M: Drives> Driver<M> {
     pub(crate) fn new(
         config: &Config,
         core: CoreId,
-        (machine, lender): (M, Option<Lender<M>>),
+        (machine, as_sleeper): (M, Option<AsSleeper<M>>),
         mesh: Mesh<M::Message>,
         listeners: CoreListeners,
-        (shared, seats, turn_mark): (Arc<Shared>, Arc<[Seat]>, Arc<TurnMark>),
+        (shared, cells, turn_mark): (Arc<Shared>, Arc<[SleeperCell]>, Arc<TurnMark>),
         contention: Contention,
     ) -> Result<Self, RuntimeError> {
         let sizes = &config.sizes;
@@ -103,9 +103,9 @@ impl<M: Drives> Driver<M> {
             files,
             jobs: Jobs::default(),
             state: CoreState::new(core, machine, mesh),
-            lender,
+            as_sleeper,
             stand_ins: StandIns::default(),
-            seats,
+            cells,
             turn_mark,
             core,
             poll_ns: u64::from(config.poll_us) * 1_000,
@@ -403,7 +403,7 @@ impl<M: Drives> Driver<M> {
                     }
                 }
                 Output::Mesh { to, message } => {
-                    if self.lender.is_some() {
+                    if self.as_sleeper.is_some() {
                         self.stand_ins.on_send(&self.shared, &self.state.machine, to, &message);
                     }
                     self.state.mesh.send(usize::from(to), Packet::Message(message));

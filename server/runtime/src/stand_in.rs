@@ -1,7 +1,7 @@
 //! Stand-in turns: a core that has sent a little work to a sleeping core runs that core's turn on
 //! its own thread, since a wake-up costs more than the work (ADR 107).
 //!
-//! A core lends its state to its [`Seat`] while it sleeps. The stand-in delivers only messages of
+//! A core lends its state to its [`SleeperCell`] while it sleeps. The stand-in delivers only messages of
 //! other cores, and executes only the outputs that are such messages. For any other output, or for
 //! an earlier deadline, it wakes the owner.
 //!
@@ -49,7 +49,7 @@ pub(crate) struct CoreState<M: Machine> {
 }
 
 /// Proves that the state of machines of this type may move between threads.
-pub(crate) type Lender<M> = fn(&mut CoreState<M>) -> &mut (dyn Sleeper + Send + '_);
+pub(crate) type AsSleeper<M> = fn(&mut CoreState<M>) -> &mut (dyn Sleeper + Send + '_);
 
 /// A sleeping core's state, of any machine.
 pub(crate) trait Sleeper {
@@ -62,7 +62,7 @@ pub(crate) trait Sleeper {
 /// The place of a core's state while that core sleeps.
 #[derive(Default)]
 #[repr(align(128))]
-pub(crate) struct Seat {
+pub(crate) struct SleeperCell {
     /// Set while the state is here and unused. Whoever clears it has the state.
     is_available: AtomicBool,
     state: UnsafeCell<Option<NonNull<dyn Sleeper + Send>>>,
@@ -72,9 +72,9 @@ pub(crate) struct Seat {
 
 // SAFETY: `state` stands for a `&mut (dyn Sleeper + Send)`, which is `Send`. The owner writes it
 // only while no other thread can clear `is_available`, and a visitor reads it only after that.
-unsafe impl Send for Seat {}
+unsafe impl Send for SleeperCell {}
 // SAFETY: as above.
-unsafe impl Sync for Seat {}
+unsafe impl Sync for SleeperCell {}
 
 /// The sleeping cores that one core has sent messages to.
 #[derive(Default)]
@@ -158,16 +158,16 @@ impl<M: Machine> Sleeper for CoreState<M> {
     }
 }
 
-impl Seat {
+impl SleeperCell {
     /// Lets other threads use `state` until `sleep` returns. Then waits for the one that does. Only
-    /// the seat's own core may call this.
+    /// the cell's own core may call this.
     #[inline]
     pub(crate) fn lend<T>(
         &self,
         state: &mut (dyn Sleeper + Send + '_),
         sleep: impl FnOnce() -> T,
     ) -> T {
-        struct Reclaim<'a>(&'a Seat);
+        struct Reclaim<'a>(&'a SleeperCell);
         impl Drop for Reclaim<'_> {
             #[inline]
             fn drop(&mut self) {
@@ -247,7 +247,7 @@ impl StandIns {
     pub(crate) fn run_next(
         &mut self,
         shared: &Shared,
-        seats: &[Seat],
+        cells: &[SleeperCell],
         thread: CoreId,
         began_ns: u64,
     ) {
@@ -259,10 +259,11 @@ impl StandIns {
         {
             return self.to_wake.push(core);
         }
-        let stays_asleep = seats[core].visit(|sleeper| {
+        let stays_asleep = cells[core].visit(|sleeper| {
             let stays_asleep = sleeper.run_turn(shared, thread, self);
             if stays_asleep {
-                // Other senders have taken the core for awake meanwhile, so look once more.
+                // During the turn, senders saw an awake core and did not wake it. Their messages
+                // may still wait, so the queues are checked once more.
                 bell.set_sleeping();
                 if sleeper.has_incoming() && bell.take_sleeper() {
                     self.candidates.push_back(core);

@@ -21,7 +21,7 @@ use super::limits::{
 use super::mesh::{self, Mesh};
 use super::shared::{CoreId, Shared};
 use super::socket::{self, Addresses, CoreListeners};
-use super::stand_in::{Lender, Seat};
+use super::stand_in::{AsSleeper, SleeperCell};
 use super::turn_marks::{TurnMark, TurnMarks};
 use super::wake::Bell;
 use super::{placement, processors};
@@ -107,13 +107,13 @@ where
     F: Fn(CoreId) -> Result<M, MachineError> + Send + Sync + 'static,
 {
     start_cores(config, move |core| {
-        let lender: Lender<M> = |state| state;
-        Ok((make_machine(core)?, Some(lender)))
+        let as_sleeper: AsSleeper<M> = |state| state;
+        Ok((make_machine(core)?, Some(as_sleeper)))
     })
 }
 
 /// A core's machine, and whether other threads may run it.
-type Made<M> = Result<(M, Option<Lender<M>>), MachineError>;
+type Made<M> = Result<(M, Option<AsSleeper<M>>), MachineError>;
 
 fn start_cores<M, F>(config: Config, make_machine: F) -> Result<Running, RuntimeError>
 where
@@ -152,7 +152,7 @@ where
     let (ready_sender, ready) = channel();
     let make_machine = Arc::new(make_machine);
     let mut start_senders = Vec::new();
-    let seats: Arc<[Seat]> = (0..cores).map(|_| Seat::default()).collect();
+    let cells: Arc<[SleeperCell]> = (0..cores).map(|_| SleeperCell::default()).collect();
     let meshes = mesh::connect(cores, config.sizes.mesh_ring_messages);
     for (index, (listeners, mesh)) in listeners.into_iter().zip(meshes).enumerate() {
         let (start_sender, start_receiver) = channel();
@@ -164,7 +164,7 @@ where
             processor: pinned.get(index).copied(),
             mesh,
             listeners,
-            shared: (shared.clone(), seats.clone(), running.turn_marks[index].clone()),
+            shared: (shared.clone(), cells.clone(), running.turn_marks[index].clone()),
             ready: ready_sender.clone(),
             start_signal: start_receiver,
         };
@@ -273,7 +273,7 @@ struct CoreThread<T> {
     processor: Option<usize>,
     mesh: Mesh<T>,
     listeners: CoreListeners,
-    shared: (Arc<Shared>, Arc<[Seat]>, Arc<TurnMark>),
+    shared: (Arc<Shared>, Arc<[SleeperCell]>, Arc<TurnMark>),
     ready: Sender<()>,
     start_signal: Receiver<()>,
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use base::acl::user::User;
 use base::config::Config;
 use base::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
-use base::resp::is_of_a_browser;
+use base::resp::is_http_request;
 use base::resp::parser::{ParseLimits, Parsed, Parser};
 use engine::args::Args;
 use replication::link::channel::Binding;
@@ -234,7 +234,7 @@ impl PeerSession {
         }
         self.user = self.user.take().or_else(|| startup_auth.anonymous());
         while let Some(args) = self.next_command()? {
-            if is_of_a_browser(&args[0]) {
+            if is_http_request(&args[0]) {
                 return Ok(false);
             }
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();

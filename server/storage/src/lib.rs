@@ -1,14 +1,14 @@
 //! Blocking access to the data directory, for startup, background jobs and tools.
 //!
-//! A core uses only the plain data of [`orders`], [`catalogue`] and [`identity`].
+//! A core uses only the plain data of [`base::directory`].
 //!
-//! - [`identity`], [`origin`], [`known_peers`]: the owner of the directory. [`keys`]: its keys.
+//! - [`new_directory`], [`marker`]: the first start. [`known_peers`]: other nodes. [`keys`]: keys.
 //! - [`recovery`]: loads [`checkpoints`] from [`checkpoint_files`], then log [`segments`] through
 //!   [`readers`], [`replay`] and [`appliers`]. [`newest`]: detects missing files.
 //! - [`values`]: the value files of tiering. [`scrubber`]: watches the files of a running server.
 //! - [`journal`]: completes the logs from the file in which cores share a write.
 //! - [`rebuild`], [`rebuild_files`]: reload one shard while the server runs.
-//! - [`repair`], [`offline`]: offline changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
+//! - [`repair`], [`offline`]: offline changes by `quoring-ctl`. [`progress`]: log lines.
 //! - [`split`]: increases the shard count at startup. [`parents`]: recovery after an online split.
 //! - [`archive`]: archive stores. [`http`]: the client for S3, key services and issuers.
 //! - [`issuers`]: token issuers' keys. [`audit_log`]: the audit log writer.

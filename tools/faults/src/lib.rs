@@ -1,5 +1,5 @@
-//! Deliberate bugs, which show that the tests detect such bugs. Only tests and simulators enable the
-//! feature `planted`. Without it, every check is a constant.
+//! Deliberate bugs, which show that the tests detect such bugs. Only tests and simulators enable
+//! the feature `planted`. Without it, every check is a constant.
 //!
 //! A cross-shard transaction has one entry (part) in each shard, and is decided once its outcome is
 //! known. An entry is released (visible to clients) once it is committed and decided. A void aborts

@@ -6,8 +6,8 @@ use engine::command::scan::HIDES_KEYS;
 use super::client::{Link, Server, UNEXPECTED, Value, is_transient, refusal_of};
 
 /// For a directory that has left its cluster or its archive.
-pub(crate) const SETTINGS_NOTE: &str = "The password and the users come with the data. Give the server \
-    its other settings, such as --maxmemory.";
+pub(crate) const SETTINGS_NOTE: &str = "The password and the users come with the data. Give the \
+    server its other settings, such as --maxmemory.";
 
 /// Whether a new connection needs no login. False if the server does not say.
 pub(crate) fn is_open(server: &Server) -> bool {

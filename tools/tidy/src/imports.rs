@@ -36,7 +36,7 @@ const CORE: Layers = &[
     ("mesh", "connection metrics"),
     ("links", "mesh"),
     ("context", "connection mesh metrics"),
-    ("store", "connection context mesh metrics::stages"),
+    ("store", "connection context mesh metrics::counters metrics::stages"),
     ("eviction", "context mesh metrics::defrag store"),
     ("checkpoint", "context mesh metrics store"),
     ("replica", "checkpoint connection context links mesh metrics store"),
@@ -62,8 +62,9 @@ const CORE: Layers = &[
     ("routes", FLOWS),
 ];
 
-const FLOWS: &str = "admin checkpoint clients connection context core dispatch eviction failover \
-                     mesh metrics pubsub replica routes script standby fan_outs long_jobs store";
+const FLOWS: &str = "admin backup checkpoint clients connection context core dispatch eviction \
+                     failover mesh metrics pubsub replica routes script standby fan_outs \
+                     long_jobs store";
 
 /// Checks the files of a crate, given by their paths below its source folder and their texts.
 pub(crate) fn check(

@@ -1,4 +1,7 @@
-//! What all JSON commands share: errors, arguments and the budget of their work.
+//! The JSON commands. This file has what they share: errors, arguments and the budget of work.
+//!
+//! - `read`, `write`: the commands. `change`: those that answer for each changed match.
+//! - `replies`: values as text and as RESP.
 
 pub(super) mod change;
 pub(super) mod read;

@@ -34,8 +34,8 @@ use crate::types::series::scan::{ROW_NS, Range, SAMPLE_NS, Scan};
 pub(super) use crate::types::series::stats::{Aggregation, Sample, Stats};
 use crate::value::stream::Element;
 
-pub(crate) const UNREADABLE_KEYS: &str = "NOPERM TSDB: current user doesn't have read permission to one \
-    or more keys that match the specified filter";
+pub(crate) const UNREADABLE_KEYS: &str = "NOPERM TSDB: current user doesn't have read permission \
+    to one or more keys that match the specified filter";
 
 const OTHER_SHARD: CommandError = error!(
     "LATEST over a compaction rule between shards needs one leader for all shards, and read \

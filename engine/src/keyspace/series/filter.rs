@@ -1,7 +1,6 @@
 //! The label expressions of a query, all of which a series must match.
 
 use super::index::{LabelIndex, term};
-use crate::command::series::options::require;
 use crate::error::CommandError;
 use crate::types::series::data::labels_in;
 use crate::types::series::error;
@@ -36,7 +35,9 @@ impl Filter {
         let expressions = words.map(Expression::parse).collect::<Option<Vec<_>>>();
         let filter = Filter(expressions.ok_or(error!("failed parsing labels"))?);
         let has_matcher = filter.0.iter().any(|it| it.is_required && it.values.is_some());
-        require(has_matcher, error!("please provide at least one matcher"))?;
+        if !has_matcher {
+            return Err(error!("please provide at least one matcher"));
+        }
         Ok(filter)
     }
 

@@ -1,6 +1,6 @@
 //! Scalable Bloom filters, bit for bit as in Redis. `FORMAT.md` has the edits and dumps.
 //!
-//! - `commands`, `rows`: the BF commands. `filter`: sizing and hashing.
+//! - `filter`: sizing and hashing.
 //! - `encoding`: edits, RDB and SCANDUMP.
 
 pub(crate) mod encoding;

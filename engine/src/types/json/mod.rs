@@ -2,9 +2,7 @@
 //! documents, paths and edits.
 //!
 //! - `stored`: a document as the value of a key. `rdb`: RedisJSON's encodings.
-//! - `read`, `write`: the commands. `change`: those that answer for each changed match.
-//!   `commands`: what they share.
-//! - `replies`: values as text and as RESP. `rows`: the command table.
+//! - The commands are in `command::json`.
 
 mod rdb;
 pub(crate) mod stored;

@@ -1,11 +1,9 @@
 //! Time series, with the commands and dumps of Redis 8 (ADR 97). `FORMAT.md` has the bytes.
 //!
-//! - `rows`, `write`, `read`, `options`: commands on keys. `query`, `filter`: label queries.
 //! - `data`: a series in memory. `chunk`, `gorilla`, `decimal`, `bits`: compression.
-//! - `scan`, `stats`: ranges and aggregations. `rule`, `compaction`: compaction rules.
-//!   `late`: their buckets after late samples. `batch`: many late samples at once.
-//! - `index`: series by label. `links`: the shards that rules connect.
-//! - `editing`: logged changes. `edits`, `rdb`: the log and dumps. `replay`: the cost of an entry.
+//! - `scan`, `stats`: ranges and aggregations. `rule`: compaction rules.
+//! - `edits`, `rdb`: the log and dumps.
+//! - `keyspace::series` has the changes and the labels, and `command::series` the commands.
 
 mod bits;
 pub(crate) mod chunk;

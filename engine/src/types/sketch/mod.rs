@@ -4,8 +4,7 @@
 //! `FORMAT.md` defines. Replay validates only the fields: no content of the cells may cause a
 //! panic.
 //!
-//! - `draft`: access for commands, which turns their changes into an edit.
-//! - [`cuckoo`], [`count_min`], [`top_k`], [`t_digest`]: algorithm, RDB and commands of each type.
+//! The modules have the layout and the RDB form of each type. `command::sketch` has the algorithms.
 
 pub mod count_min;
 pub mod cuckoo;

@@ -1,6 +1,6 @@
 //! The suggestions of FT.SUGADD, for completing what a user types. `FORMAT.md` has the edits.
 //!
-//! - `commands`, `rows`: the commands. `completion`: finds and ranks. `tree`: the memory.
+//! - `completion`: finds and ranks. `tree`: the memory.
 //! - `encoding`: edits and RDB.
 
 pub(crate) mod completion;

@@ -9,12 +9,12 @@ pub const SYNTAX: Why = "Syntax error";
 pub(crate) const UNKNOWN_NAME: Why = "Unknown command or category name in ACL";
 pub(crate) const ARGUMENT_OF_SUBCOMMAND: Why =
     "Allowing first-arg of a subcommand is not supported";
-pub(crate) const BEHIND_ALL_KEYS: Why = "Adding a pattern after the * pattern (or the 'allkeys' flag) is \
-    not valid and does not have any effect. Try 'resetkeys' to start with an empty list of \
-    patterns";
-pub(crate) const BEHIND_ALL_CHANNELS: Why = "Adding a pattern after the * pattern (or the 'allchannels' \
-    flag) is not valid and does not have any effect. Try 'resetchannels' to start with an empty \
-    list of channels";
+pub(crate) const BEHIND_ALL_KEYS: Why = "Adding a pattern after the * pattern (or the 'allkeys' \
+    flag) is not valid and does not have any effect. Try 'resetkeys' to start with an empty list \
+    of patterns";
+pub(crate) const BEHIND_ALL_CHANNELS: Why = "Adding a pattern after the * pattern (or the \
+    'allchannels' flag) is not valid and does not have any effect. Try 'resetchannels' to start \
+    with an empty list of channels";
 pub(crate) const NO_SUCH_PASSWORD: Why =
     "The password you are trying to remove from the user does not exist";
 pub(crate) const NO_HASH: Why = "The password hash must be exactly 64 characters and contain only \

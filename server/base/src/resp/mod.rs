@@ -10,7 +10,7 @@ use engine::reply::{Protocol, Reply};
 /// Detects an HTTP request, by which a web page could smuggle commands to any address. As in Redis,
 /// the connection is then closed.
 #[cold]
-pub fn is_of_a_browser(name: &[u8]) -> bool {
+pub fn is_http_request(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
 }
 

@@ -1,5 +1,5 @@
 //! Schedules the archive (the continuous backup) on the coordinator, core 0 (ADR 47). Other cores
-//! only retain their logs. See `core/archive.rs`.
+//! only retain their logs. See `backup/archive.rs`.
 //!
 //! A cut is a consistent point across all shards, and a mark is a named cut. A step is one
 //! background run of the archiver. A rehearsal is a test restore.

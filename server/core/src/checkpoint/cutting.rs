@@ -1,6 +1,6 @@
 //! State of an archive cut (a consistent point across all shards) with per-shard leaders. Each core
 //! briefly withholds replies and sends a note of each shard's log position to the leader of shard
-//! 0. See `core/cuts.rs`.
+//! 0. See `backup/cuts.rs`.
 
 use std::collections::VecDeque;
 

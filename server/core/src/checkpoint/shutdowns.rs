@@ -1,5 +1,5 @@
 //! Tracks nodes that are shutting down, so that their last writes reach the archive (the continuous
-//! backup) in a final cut, a consistent point across all shards. See `core/final_cut.rs`.
+//! backup) in a final cut, a consistent point across all shards. See `backup/final_cut.rs`.
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ pub(crate) mod spread;
 use std::borrow::Cow;
 
 use base::placement::ShardSet;
-use base::resp::is_of_a_browser;
+use base::resp::is_http_request;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::export;
@@ -53,7 +53,7 @@ impl Core {
             connection.replies.check.on_command(args);
         }
         connection.load_attempts = 0;
-        if connection.is_sentinel && !is_of_a_browser(args.at(0)) {
+        if connection.is_sentinel && !is_http_request(args.at(0)) {
             return self.run_as_sentinel(connection, args);
         }
         if !self.clients.connections.reserved.is_empty() && !self.clients.admits(connection, args) {
@@ -101,7 +101,7 @@ impl Core {
                 }
                 return connection.behind_tunnel(|c| session::obey(context, c, args));
             }
-            Err(_) if is_of_a_browser(args.at(0)) => {
+            Err(_) if is_http_request(args.at(0)) => {
                 return connection.behind_tunnel(|connection| {
                     self.clients.log_disconnection(
                         &self.context,

@@ -11,7 +11,7 @@ use crate::connection::Connection;
 use crate::connection::tunnel::Tunnel;
 use crate::connection::tunnel::ledger::Ledger;
 use crate::connection::tunnel::outcome::{NODE_COUNT, NUMBER_COUNT, TAG_COUNT, first_id, tag_of};
-use crate::connection::tunnel::queue::settlement::Unknowable;
+use crate::connection::tunnel::queue::settlement::DoubtCause;
 use crate::connection::tunnel::words::{KEEP, ORIGIN, write_command};
 use crate::context::Context;
 use crate::core::Core;
@@ -30,20 +30,20 @@ pub(crate) fn doubt_ns_max(context: &Context, has_election: bool) -> u64 {
 }
 
 /// Counts and logs the disconnection of a client whose commands have an unknown outcome.
-pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection, cause: Unknowable) {
+pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection, cause: DoubtCause) {
     let (counter, reason) = match cause {
-        Unknowable::OldVersion => {
+        DoubtCause::OldVersion => {
             (Counter::DoubtOfOldVersion, "leaders are spread, or the cluster version is below 11")
         }
-        Unknowable::Unlogged => {
+        DoubtCause::Unlogged => {
             (Counter::DoubtOfUnlogged, "a command acts outside the log, or runs long")
         }
-        Unknowable::Oversized => {
+        DoubtCause::Oversized => {
             (Counter::DoubtOfOversized, "its commands or replies in flight are too large")
         }
-        Unknowable::Skipped => (Counter::DoubtOfSkipped, "this node has skipped entries"),
-        Unknowable::Overdue => (Counter::DoubtOverdue, "no new leader has served in time"),
-        Unknowable::Withheld => {
+        DoubtCause::Skipped => (Counter::DoubtOfSkipped, "this node has skipped entries"),
+        DoubtCause::Overdue => (Counter::DoubtOverdue, "no new leader has served in time"),
+        DoubtCause::Withheld => {
             (Counter::DoubtOfWithheld, "a write has run, but a reply up to it is lost")
         }
     };
@@ -101,7 +101,7 @@ impl Tunnels {
         true
     }
 
-    /// No command is in flight.
+    /// Starts a new numbering of the commands. Call it only while no command is in flight.
     #[cold]
     fn begin_ledger(
         &mut self,
@@ -110,10 +110,10 @@ impl Tunnels {
         tunnel: &mut Tunnel,
     ) {
         let (roster, node) = (replication.roster(), context.node.node);
-        let is_namesake = |other: u64| other != node && other % NODE_COUNT == node % NODE_COUNT;
+        let has_same_number = |other: u64| other != node && other % NODE_COUNT == node % NODE_COUNT;
         let can_number = roster.version >= Version::OUTCOMES
             && replication.leadership.mode() == Mode::Single
-            && !replication.membership.other_nodes().any(|(other, _)| is_namesake(other.0));
+            && !replication.membership.other_nodes().any(|(other, _)| has_same_number(other.0));
         if !can_number && tunnel.ledger.is_none() {
             return;
         }
@@ -159,7 +159,7 @@ impl Tunnels {
         {
             return self.disconnect_upstream(context, waiting, connection, false);
         }
-        let knowable = tunnel.ledger.as_mut().ok_or(Unknowable::OldVersion).and_then(|ledger| {
+        let knowable = tunnel.ledger.as_mut().ok_or(DoubtCause::OldVersion).and_then(|ledger| {
             tunnel.queue.check_knowable(ledger).map(|()| ledger.lost_ns = Some(context.now.mono_ns))
         });
         if let Err(cause) = knowable {
@@ -185,7 +185,7 @@ impl Tunnels {
         let wait_ns = doubt_ns_max(context, context.first_shard_term > term);
         match context.now.mono_ns < since_ns + wait_ns {
             true => self.wake_by(since_ns + wait_ns),
-            false => self.give_up(context, waiting, connection, Unknowable::Overdue),
+            false => self.give_up(context, waiting, connection, DoubtCause::Overdue),
         }
     }
 
@@ -194,7 +194,7 @@ impl Tunnels {
         context: &mut Context,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
-        cause: Unknowable,
+        cause: DoubtCause,
     ) {
         count_disconnect(context, connection, cause);
         self.close_after_replies(context, waiting, connection);

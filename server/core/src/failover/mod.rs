@@ -2,10 +2,10 @@
 //! leads. The architecture page has the trace of a failover.
 //!
 //! - `lead`: the start and the end of this node's leadership. Read first.
-//! - `barrier`: the pause of a planned hand-over. `subscribers`: they move to the next leader.
+//! - `barrier`: the pause of a planned hand-over. `subscribers`: their move to the next leader.
 //! - `outcomes`: a leader logs the replies of forwarded commands with their effects.
 //! - `doubt`: a follower keeps the writes that were in flight when the leader was lost.
-//! - `fence`: it finds their outcomes in the log, and learns when no further one can arrive.
+//! - `fence`: the follower finds their outcomes in the log, and learns when the last has arrived.
 //! - `deposition`: a deposed leader does the same for its own clients.
 
 mod barrier;

@@ -110,17 +110,22 @@ counters! {
     OvertakenCommands: Sum "stats" "quoring_failover_lost_replies"
         "failover_lost_replies_total" "Reads that got an error",
     DoubtOfOldVersion: Sum "stats" "quoring_failover_disconnects_version"
-        "failover_disconnects_version_total" "Writers closed because the cluster version is below 11",
+        "failover_disconnects_version_total"
+        "Writers closed because the cluster version is below 11",
     DoubtOfUnlogged: Sum "stats" "quoring_failover_disconnects_unlogged"
-        "failover_disconnects_unlogged_total" "Clients closed because a command acts outside the log",
+        "failover_disconnects_unlogged_total"
+        "Clients closed because a command acts outside the log",
     DoubtOfOversized: Sum "stats" "quoring_failover_disconnects_oversized"
-        "failover_disconnects_oversized_total" "Clients closed because a reply was too large for the log",
+        "failover_disconnects_oversized_total"
+        "Clients closed because a reply was too large for the log",
     DoubtOfSkipped: Sum "stats" "quoring_failover_disconnects_skipped"
-        "failover_disconnects_skipped_total" "Writers closed because this node caught up from a checkpoint",
+        "failover_disconnects_skipped_total"
+        "Writers closed because this node caught up from a checkpoint",
     DoubtOverdue: Sum "stats" "quoring_failover_disconnects_timeout"
         "failover_disconnects_timeout_total" "Writers closed because no new leader served in time",
     DoubtOfWithheld: Sum "stats" "quoring_failover_disconnects_reply"
-        "failover_disconnects_reply_total" "Writers closed because their deposed leader lost a reply",
+        "failover_disconnects_reply_total"
+        "Writers closed because their deposed leader lost a reply",
     MemoryExhausted: Largest "stats" "quoring_memory_exhausted"
         "memory_exhausted" "1 while the machine's memory bars writes",
     TrimmedEvents: Sum "stats" "event_stream_trimmed_events"

@@ -35,14 +35,14 @@ impl<M: Drives> Driver<M> {
     /// Runs the turns of the sleeping cores that the last turn has sent light messages to.
     #[inline(never)]
     fn stand_in(&mut self) -> Result<(), RuntimeError> {
-        let Driver { ring, buffers, stand_ins, shared, seats, core, .. } = self;
+        let Driver { ring, buffers, stand_ins, shared, cells, core, .. } = self;
         // This core's own writes and replies must not wait.
         if ring.has_unsubmitted() {
             ring.enter(Wait::No, buffers)?;
         }
         let began_ns = timer::monotonic_ns();
         while stand_ins.has_candidates() {
-            stand_ins.run_next(shared, seats, *core, began_ns);
+            stand_ins.run_next(shared, cells, *core, began_ns);
             if stand_ins.push_wakes(shared, ring)? && ring.has_unsubmitted() {
                 ring.enter(Wait::No, buffers)?;
             }
@@ -52,15 +52,15 @@ impl<M: Drives> Driver<M> {
 
     /// Sleeps until a completion, a message or the end of `wait`.
     fn sleep(&mut self, wait: Wait) -> Result<(), RuntimeError> {
-        let Driver { ring, buffers, state, shared, seats, core, .. } = self;
+        let Driver { ring, buffers, state, shared, cells, core, .. } = self;
         if !state.prepare_sleep(self.connections.has_quick_sends()) {
             return ring.enter(Wait::No, buffers);
         }
-        let (bell, seat) = (&shared.bells[usize::from(core.0)], &seats[usize::from(core.0)]);
+        let (bell, cell) = (&shared.bells[usize::from(core.0)], &cells[usize::from(core.0)]);
         bell.set_sleeping();
-        let result = match self.lender {
+        let result = match self.as_sleeper {
             _ if state.mesh.has_incoming() => ring.enter(Wait::No, buffers),
-            Some(lender) => seat.lend(lender(state), || ring.enter(wait, buffers)),
+            Some(as_sleeper) => cell.lend(as_sleeper(state), || ring.enter(wait, buffers)),
             None => ring.enter(wait, buffers),
         };
         bell.set_awake();

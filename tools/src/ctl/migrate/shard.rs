@@ -29,8 +29,8 @@ pub(super) struct Shard {
     pub has_restarted: bool,
 }
 
-pub(crate) const SOURCE_RESTARTED: &str = "the source has restarted with older data than the target's \
-    copy, which is kept. To replace the copy anyway, migrate again with --flush-target";
+pub(crate) const SOURCE_RESTARTED: &str = "the source has restarted with older data than the \
+    target's copy, which is kept. To replace the copy anyway, migrate again with --flush-target";
 
 /// The time without a working connection to a shard.
 #[derive(Default)]

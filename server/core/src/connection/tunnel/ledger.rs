@@ -57,6 +57,7 @@ impl Ledger {
     /// The id of the command that follows this many of the tunnel's queue.
     #[inline]
     pub(crate) fn id_after(&self, count: u64) -> u64 {
+        replication::invariant!(count >= self.first_count, "a command precedes its ledger");
         self.first_id + (count - self.first_count)
     }
 
@@ -97,6 +98,7 @@ impl Ledger {
     /// The operation whose commands have the ids from `first` through `last`. Several commands are
     /// a transaction, which is logged whole with its EXEC, or command by command.
     pub(super) fn find(&self, first: u64, last: u64) -> Finding {
+        replication::invariant!(first >= self.first_id, "an id precedes its ledger");
         let has_changed = self.of(first, last).any(|outcome| outcome.has_changed);
         let reply = self.reply_of(last).or_else(|| {
             let queued = (first + 1..last).map(|id| self.reply_of(id));

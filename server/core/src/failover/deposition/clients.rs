@@ -12,7 +12,7 @@ use super::state::{FrozenClient, KeptCommand};
 use crate::admin::transaction::multi;
 use crate::connection::replies::kept::Trace;
 use crate::connection::timeout::with_rest;
-use crate::connection::tunnel::queue::settlement::Unknowable;
+use crate::connection::tunnel::queue::settlement::DoubtCause;
 use crate::connection::tunnel::words::write_command;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
@@ -47,8 +47,8 @@ impl KeptCommand {
 }
 
 /// Stops a client's commands and replies. It is left unchanged after an error.
-pub(super) fn freeze(core: &mut Core, conn: ConnId) -> Result<FrozenClient, Unknowable> {
-    let mut connection = core.clients.connections.take(conn).ok_or(Unknowable::Unlogged)?;
+pub(super) fn freeze(core: &mut Core, conn: ConnId) -> Result<FrozenClient, DoubtCause> {
+    let mut connection = core.clients.connections.take(conn).ok_or(DoubtCause::Unlogged)?;
     let frozen = take_commands(&mut connection);
     if frozen.is_ok() {
         core.cancel_wait(&mut connection);
@@ -59,14 +59,14 @@ pub(super) fn freeze(core: &mut Core, conn: ConnId) -> Result<FrozenClient, Unkn
     frozen
 }
 
-fn take_commands(connection: &mut Connection) -> Result<FrozenClient, Unknowable> {
-    let (without_slot, batched) = count_waiting(connection).ok_or(Unknowable::Unlogged)?;
+fn take_commands(connection: &mut Connection) -> Result<FrozenClient, DoubtCause> {
+    let (without_slot, batched) = count_waiting(connection).ok_or(DoubtCause::Unlogged)?;
     let (replies, count) = (&connection.replies, connection.replies.origin.count);
-    let unanswered = replies.unsent_count().ok_or(Unknowable::Unlogged)? + without_slot;
+    let unanswered = replies.unsent_count().ok_or(DoubtCause::Unlogged)? + without_slot;
     let answered =
-        (count + batched as u64).checked_sub(unanswered as u64).ok_or(Unknowable::Unlogged)?;
+        (count + batched as u64).checked_sub(unanswered as u64).ok_or(DoubtCause::Unlogged)?;
     let boundary = replies.kept.boundaries.iter().rfind(|it| it.count <= answered);
-    let boundary = *boundary.ok_or(Unknowable::Oversized)?;
+    let boundary = *boundary.ok_or(DoubtCause::Oversized)?;
     let input = &replies.kept.bytes[boundary.offset..];
     let (mut commands, ends) = parse(input, boundary.count + 1..=count + batched as u64);
     let is_irregular = |command: &KeptCommand| {
@@ -79,7 +79,7 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, Unknowable
         || ends[consumed_count] + connection.query.len() != input.len()
         || commands.iter().any(is_irregular)
     {
-        return Err(Unknowable::Unlogged);
+        return Err(DoubtCause::Unlogged);
     }
     let began_ns = boundary.reached_ns.max(replies.kept.woken_ns);
     for (number, trace) in connection.replies.kept.traces.drain(..) {
@@ -167,7 +167,7 @@ impl FrozenClient {
         core: &mut Core,
         last_write: u64,
         survivors: &[u64],
-    ) -> Result<(), Unknowable> {
+    ) -> Result<(), DoubtCause> {
         let Some(mut connection) = core.clients.connections.take(self.conn) else { return Ok(()) };
         connection.replies.open(|shard| survivors[usize::from(shard)]);
         let result = self.rewind(core, &mut connection, last_write.max(self.answered));
@@ -183,19 +183,19 @@ impl FrozenClient {
         core: &mut Core,
         connection: &mut Connection,
         last_done: u64,
-    ) -> Result<(), Unknowable> {
+    ) -> Result<(), DoubtCause> {
         let (done, lost) =
             self.commands.split_at(self.commands.partition_point(|it| it.number <= last_done));
         let (open, is_watching) = self.state_after(done);
         if !may_run_again(open, lost) {
-            return Err(Unknowable::Unlogged);
+            return Err(DoubtCause::Unlogged);
         }
         // Another core refuses the commands that reach it after the deposition.
         let is_refusal = |reply: &[u8]| {
             [READ_ONLY, IN_DOUBT].iter().any(|text| reply[1..].starts_with(text.as_bytes()))
         };
         if !connection.replies.keep_first((last_done - self.answered) as usize, is_refusal) {
-            return Err(Unknowable::Withheld);
+            return Err(DoubtCause::Withheld);
         }
         let counters = &mut core.context.counters;
         let recovered = done.iter().filter(|it| it.number > self.answered && it.may_write());
@@ -263,7 +263,8 @@ impl FrozenClient {
 /// They continue the transaction that `open` begins.
 fn may_run_again(open: &[KeptCommand], lost: &[KeptCommand]) -> bool {
     use ServerCommand::{Auth, Discard, Exec, Hello, Multi, Publish, Quit, Select};
-    // The session is not restored, so no command may precede a change that affects it.
+    // The commands run again with the connection's present state, such as its user and protocol.
+    // Changes of that state are therefore accepted only before all other commands.
     let is_setup = |(position, command): &(usize, &KeptCommand)| match command.server_command() {
         Some(Auth | Hello) => *position == 0,
         Some(Multi) => false,

@@ -18,7 +18,7 @@ use faults::Fault;
 use self::clients::freeze;
 use self::state::{Deposition, FrozenClient};
 use super::doubt::{count_disconnect, doubt_ns_max};
-use crate::connection::tunnel::queue::settlement::Unknowable;
+use crate::connection::tunnel::queue::settlement::DoubtCause;
 use crate::context::authors::Record;
 use crate::core::Core;
 use crate::mesh::lead::LeaderEpoch;
@@ -28,9 +28,10 @@ use crate::replica::lead::survival::Survival;
 
 impl Core {
     /// Call at the end of `epoch`, before the replicas stop serving. Every core takes part, because
-    /// it may have run other cores' commands. `is_drained`: none of its own is in flight.
+    /// it may have run other cores' commands. `is_drained` says that no command of its own
+    /// clients is in flight.
     pub(crate) fn begin_deposition(&mut self, epoch: LeaderEpoch, is_drained: bool) {
-        self.abandon_deposition(Unknowable::Overdue);
+        self.abandon_deposition(DoubtCause::Overdue);
         self.replication.begin_doubt();
         let clients = if is_drained { Vec::new() } else { self.freeze_unsettled_clients() };
         self.clients.connections.iter_mut().for_each(|it| it.replies.kept.stop());
@@ -49,8 +50,8 @@ impl Core {
         }));
     }
 
-    /// Disconnects those that cannot be frozen. A follower recovers its own forwarded commands, and
-    /// a cluster client is better off with an error, after which it looks for the new leader.
+    /// Disconnects the clients that cannot be frozen. A follower recovers its own forwarded
+    /// commands. A cluster client needs an error, after which it looks for the new leader.
     fn freeze_unsettled_clients(&mut self) -> Vec<FrozenClient> {
         let mut unsettled = Vec::new();
         for connection in self.clients.connections.iter_mut() {
@@ -77,7 +78,7 @@ impl Core {
         frozen
     }
 
-    fn disconnect_in_doubt(&mut self, conn: ConnId, cause: Unknowable) {
+    fn disconnect_in_doubt(&mut self, conn: ConnId, cause: DoubtCause) {
         if let Some(connection) = self.clients.connections.get(conn) {
             count_disconnect(&mut self.context, connection, cause);
             self.close_connection(conn);
@@ -94,12 +95,12 @@ impl Core {
         if context.now.mono_ns >= deposition.began_ns + doubt_ns_max(context, has_leader)
             || context.lifecycle.is_draining()
         {
-            return self.abandon_deposition(Unknowable::Overdue);
+            return self.abandon_deposition(DoubtCause::Overdue);
         }
         let Some(gate) = &mut deposition.gate else { return };
         let survivors = match replication.survival(store) {
             Survival::Undecided => return,
-            Survival::Unknowable => None,
+            Survival::Unknown => None,
             Survival::Known(survivors) => {
                 let last_of =
                     |shard| survivors.iter().find(|it| it.0 == shard).map_or(0, |it| it.1);
@@ -122,8 +123,13 @@ impl Core {
         let Some(deposition) = self.deposition.as_mut().filter(|it| it.epoch == epoch) else {
             return;
         };
+        let cores = self.context.config.cores;
+        replication::invariant!(
+            matches!(report, DepositionReport::Entries(_)) == (deposition.report_count < cores),
+            "the reports of a deposition have arrived out of order"
+        );
         match report {
-            DepositionReport::Entries(None) => return self.abandon_deposition(Unknowable::Skipped),
+            DepositionReport::Entries(None) => return self.abandon_deposition(DoubtCause::Skipped),
             DepositionReport::Entries(Some(shards)) => {
                 for (shard, last) in shards {
                     // A split needs a serving leader, so none has happened since the deposition.
@@ -136,7 +142,6 @@ impl Core {
             }
         }
         deposition.report_count += 1;
-        let cores = self.context.config.cores;
         if deposition.report_count == cores {
             let forgotten_ns = deposition.authors.forgotten_ns;
             for (core, authors) in (0..).zip(deposition.surviving_authors(cores)) {
@@ -155,7 +160,7 @@ impl Core {
         self.deposition.take()
     }
 
-    fn abandon_deposition(&mut self, cause: Unknowable) {
+    fn abandon_deposition(&mut self, cause: DoubtCause) {
         for client in self.end_deposition().into_iter().flat_map(|it| it.clients) {
             self.disconnect_in_doubt(client.conn, cause);
         }
@@ -172,7 +177,7 @@ impl Core {
                 || Fault::ForgottenAuthorsIgnored.is_injected()
             {
                 true => client.resume(self, last_write, &deposition.survivors),
-                false => Err(Unknowable::Oversized),
+                false => Err(DoubtCause::Oversized),
             };
             result.unwrap_or_else(|cause| self.disconnect_in_doubt(conn, cause));
         }
@@ -188,7 +193,7 @@ impl Core {
 }
 
 impl Deposition {
-    /// By the core of their clients.
+    /// The authors of the surviving writes, grouped by the core of their clients.
     fn surviving_authors(&self, cores: usize) -> Vec<Vec<Author>> {
         let mut by_core = vec![Vec::new(); cores];
         for record in self.authors.records() {

@@ -10,7 +10,7 @@ use crate::store::Store;
 pub(crate) enum Survival {
     Undecided,
     /// A checkpoint has replaced entries of a shard.
-    Unknowable,
+    Unknown,
     /// Each shard of this core, with its last entry that has survived.
     Known(Vec<(u16, u64)>),
 }
@@ -30,7 +30,7 @@ impl Replication {
         let mut survivors = Vec::new();
         for (shard, replica) in self.replicas.iter() {
             match replica.doubt {
-                None => return Survival::Unknowable,
+                None => return Survival::Unknown,
                 Some((_, last)) if store.release.point(ShardId(shard)) < last => {
                     return Survival::Undecided;
                 }

@@ -21,7 +21,7 @@ use super::state::ATTEMPTS_FROM;
 use super::state::Tunnels;
 use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
-use crate::connection::tunnel::queue::settlement::Unknowable;
+use crate::connection::tunnel::queue::settlement::DoubtCause;
 use crate::connection::tunnel::words::write_command;
 use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
@@ -329,7 +329,7 @@ impl Tunnels {
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
         if !is_outcome_known && !tunnel.queue.may_repeat() {
-            return self.give_up(context, waiting, connection, Unknowable::Overdue);
+            return self.give_up(context, waiting, connection, DoubtCause::Overdue);
         }
         if !is_outcome_known {
             tunnel.queue.count_loss();

@@ -14,7 +14,7 @@ const OVERTAKEN: &str =
 
 /// Why the log cannot tell what became of a connection's commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unknowable {
+pub(crate) enum DoubtCause {
     /// The cluster's version has no outcomes.
     OldVersion,
     /// A command acts outside the log, as PUBLISH and CONFIG SET do.
@@ -35,7 +35,7 @@ pub(crate) struct Settlement {
     pub resent_count: u64,
     pub session_changes: Vec<OwnedArgs>,
     /// The client must be disconnected after the replies so far.
-    pub failure: Option<Unknowable>,
+    pub failure: Option<DoubtCause>,
 }
 
 impl ProxiedCommand {
@@ -96,16 +96,16 @@ impl Queue {
     }
 
     /// Fails unless the log will show which of the commands in flight have run.
-    pub(crate) fn check_knowable(&self, ledger: &Ledger) -> Result<(), Unknowable> {
+    pub(crate) fn check_knowable(&self, ledger: &Ledger) -> Result<(), DoubtCause> {
         if self.in_flight().any(|item| item.bytes > 0 && !item.harmless && !item.is_logged) {
-            Err(Unknowable::Unlogged)
+            Err(DoubtCause::Unlogged)
         } else if self.has_partial_reply || !ledger.has_numbered(ledger.id_after(self.sent_count()))
         {
-            Err(Unknowable::Oversized)
+            Err(DoubtCause::Oversized)
         } else if ledger.id_after(self.answered_count) < ledger.skipped_before
             && !Fault::SkippedOutcomesIgnored.is_injected()
         {
-            Err(Unknowable::Skipped)
+            Err(DoubtCause::Skipped)
         } else {
             Ok(())
         }
@@ -139,7 +139,7 @@ impl Queue {
             let reply = match reply {
                 Some(reply) => reply,
                 None if has_changed => {
-                    return Settlement { failure: Some(Unknowable::Oversized), ..settlement };
+                    return Settlement { failure: Some(DoubtCause::Oversized), ..settlement };
                 }
                 None if matches!(first.kind, Kind::Watch | Kind::Unwatch) => b"+OK\r\n".into(),
                 None => {
