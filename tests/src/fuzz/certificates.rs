@@ -86,7 +86,7 @@ fn reformatted(pem: &str, random: &mut Random) -> Vec<u8> {
     let end = *random.pick(&["\n", "\r\n", "\r", " \n\t"]);
     let text = format!("{before}{pem}").replace('\n', end);
     match random.below(4) {
-        0 => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        0 => format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
         1 => text.trim_end().into(),
         _ => text.into(),
     }
