@@ -106,8 +106,8 @@ impl Budget {
     #[inline]
     pub fn allow(&mut self, bytes: usize) {
         let steps = self.reserve.min(bytes * STEPS_PER_BYTE);
-        self.left = self.left + steps;
-        self.reserve = self.reserve - steps;
+        self.left += steps;
+        self.reserve -= steps;
     }
 
     /// Checks that there is memory for a buffer that grows to `bytes`.

@@ -435,8 +435,8 @@ fn approximate_search_keeps_its_recall_with_filters_and_after_the_data_has_moved
                         .unwrap()
                         .1
                 });
-                found = found + all.iter().filter(|it| some.contains(it)).count();
-                wanted = wanted + all.len();
+                found += all.iter().filter(|it| some.contains(it)).count();
+                wanted += all.len();
             }
             assert!(
                 wanted >= 100 && found * 100 >= wanted * 95,

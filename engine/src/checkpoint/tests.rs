@@ -539,7 +539,7 @@ fn a_value_is_whole_up_to_a_size_and_beyond_it_in_pieces() {
             if progress == Progress::Done {
                 break;
             }
-            steps = steps + usize::from(more >= 100);
+            steps += usize::from(more >= 100);
             most = most.max(more);
         }
         assert!(most <= CHECKPOINT_PIECE_BYTES + 20, "{most} bytes in a step of {len}");

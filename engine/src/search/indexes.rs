@@ -507,7 +507,7 @@ impl ShardQuery {
             let Some(result) = scan.run(view, cutoff, budget)? else { return Ok(None) };
             self.result.merge(result);
             self.scan = None;
-            self.scans_done = self.scans_done + 1;
+            self.scans_done += 1;
         }
         let mut result = std::mem::take(self).result;
         if request.command == Command::Info {

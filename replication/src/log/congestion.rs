@@ -43,8 +43,8 @@ impl Congestion {
         latency_ns: u64,
         is_saving: bool,
     ) -> Option<u32> {
-        self.total_ns = self.total_ns + latency_ns;
-        self.samples = self.samples + 1;
+        self.total_ns += latency_ns;
+        self.samples += 1;
         self.has_background |=
             is_saving || self.paid_ns.is_some_and(|at_ns| now_ns < at_ns + BACKGROUND_BATCH_NS_MAX);
         if now_ns < self.period_end_ns {

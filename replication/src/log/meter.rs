@@ -51,7 +51,7 @@ impl Meter {
     pub(super) fn on_write(&mut self, now_ns: u64) {
         self.cycle_writes += 1;
         if self.spaced_writes_left > 0 {
-            self.spaced_writes_left = self.spaced_writes_left - 1;
+            self.spaced_writes_left -= 1;
             self.spaced_until_ns = now_ns;
         }
     }
@@ -151,8 +151,8 @@ mod tests {
             run_cycles(&mut meter, &mut now_ns, &[300; 4]);
             let mut count = 0;
             while meter.interval_ns() > 0 {
-                now_ns = now_ns + meter.interval_ns();
-                count = count + 1;
+                now_ns += meter.interval_ns();
+                count += 1;
                 meter.on_write(now_ns);
             }
             count

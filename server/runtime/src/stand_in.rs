@@ -1,9 +1,9 @@
 //! Stand-in turns: a core that has sent a little work to a sleeping core runs that core's turn on
 //! its own thread, since a wake-up costs more than the work (ADR 107).
 //!
-//! A core lends its state to its [`SleeperCell`] while it sleeps. The stand-in delivers only messages of
-//! other cores, and executes only the outputs that are such messages. For any other output, or for
-//! an earlier deadline, it wakes the owner.
+//! A core lends its state to its [`SleeperCell`] while it sleeps. The stand-in delivers only
+//! messages of other cores, and executes only the outputs that are such messages. For any other
+//! output, or for an earlier deadline, it wakes the owner.
 //!
 //! Invariant: a machine's turns run one after another, and a turn's outputs are executed before the
 //! next turn begins.

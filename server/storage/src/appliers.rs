@@ -85,8 +85,8 @@ pub(crate) fn apply_sharing<P: Deref<Target = [u8]> + Send>(
         let mut waiting_bytes = 0;
         let decided = decide(&mut |shard, index, payload| {
             let queue = &mut queues[usize::from(home_of(shard.0.into(), shard_count, count))];
-            waiting_entries = waiting_entries + 1;
-            waiting_bytes = waiting_bytes + payload.len();
+            waiting_entries += 1;
+            waiting_bytes += payload.len();
             queue.batch.push(Decided { order, shard, index, payload });
             order += 1;
             if waiting_entries < count * BATCH_ENTRIES && waiting_bytes < count * BATCH_BYTES {

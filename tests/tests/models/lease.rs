@@ -337,7 +337,7 @@ impl Model for Lease {
             Action::Arrives(message) => self.arrive(&mut state, message),
             Action::Tick(id) => {
                 let node = &mut state.nodes[usize::from(id)];
-                node.promise = node.promise - 1;
+                node.promise -= 1;
                 node.ticked = true;
             }
             Action::RoundEnds => self.end_round(&mut state),

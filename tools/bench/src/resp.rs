@@ -63,7 +63,7 @@ impl Scanner {
                 if self.keeps_strings {
                     self.text.extend(taken.iter().take(self.bulk_bytes_left.saturating_sub(2)));
                 }
-                self.bulk_bytes_left = self.bulk_bytes_left - taken.len();
+                self.bulk_bytes_left -= taken.len();
                 *input = rest;
             } else if let Some(end) = memchr::memchr(b'\n', input) {
                 if self.line.is_empty() {

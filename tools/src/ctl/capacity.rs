@@ -31,9 +31,8 @@ pub(super) struct Demand {
 
 impl Default for Demand {
     fn default() -> Demand {
-        let mut tiering = Tiering::default();
         // The nodes may admit smaller values than the default.
-        tiering.value_bytes_min = 0;
+        let tiering = Tiering { value_bytes_min: 0, ..Tiering::default() };
         Demand {
             tiering,
             total_bytes: 0,
@@ -51,8 +50,8 @@ impl Demand {
         self.total_bytes += total as u64;
         self.movable_bytes += movable as u64;
         let [all, fixed] = &mut self.slot_bytes[usize::from(slot_of(entry.key()))];
-        *all = *all + total as u64;
-        *fixed = *fixed + (total - movable) as u64;
+        *all += total as u64;
+        *fixed += (total - movable) as u64;
         let mut key = None;
         while (self.sample.len() as u64 + 1) * self.stride_bytes <= self.total_bytes {
             self.sample.push((db, Rc::clone(key.get_or_insert_with(|| entry.key().into()))));

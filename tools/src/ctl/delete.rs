@@ -119,7 +119,7 @@ impl Deletion<'_> {
                         due_at = began + Duration::from_secs(keys.len() as u64) / rate.get();
                     }
                     succeeded_at = due_at.max(began);
-                    slice_count = slice_count + 1;
+                    slice_count += 1;
                     format!("about {} examined", slice_count * u64::from(self.slice_keys()))
                 }
                 Err(error) if is_transient(&error) && succeeded_at.elapsed() < OUTAGE_MAX => {

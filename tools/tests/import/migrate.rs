@@ -282,7 +282,7 @@ fn unreliable_relay(to: SocketAddr) -> SocketAddr {
             if bytes == last {
                 late.take().map(|mut old| old.write_all(bytes)).transpose()?;
             } else if bytes.windows(4).any(|word| word == b"INCR") {
-                *count = *count + 1;
+                *count += 1;
                 *last = bytes.to_vec();
                 client.shutdown(Shutdown::Both)?;
                 *late = (*count % 3 == 2).then_some(server.try_clone()?);

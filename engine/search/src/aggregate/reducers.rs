@@ -71,8 +71,8 @@ impl Default for Summary {
 
 impl Summary {
     pub(super) fn merge(&mut self, other: Summary) {
-        self.count = self.count + other.count;
-        self.sum = self.sum + other.sum;
+        self.count += other.count;
+        self.sum += other.sum;
         self.min = self.min.min(other.min);
         self.max = self.max.max(other.max);
     }

@@ -64,7 +64,7 @@ impl Parser<'_> {
         while starts_run && self.next_word().is_some_and(|it| it == Word::Plain || count < 2) {
             self.count_clause()?;
             all = join(all, self.word(fields)?, Node::and);
-            count = count + 1;
+            count += 1;
         }
         Ok(all)
     }

@@ -130,9 +130,9 @@ pub(crate) fn centroid(corners: &[Point]) -> Point {
     for corner in corners {
         let (height, radius) = corner.latitude.to_radians().sin_cos();
         let (sine, cosine) = corner.longitude.to_radians().sin_cos();
-        x = x + radius * cosine;
-        y = y + radius * sine;
-        z = z + height;
+        x += radius * cosine;
+        y += radius * sine;
+        z += height;
     }
     let latitude = z.atan2(f64::hypot(x, y)).to_degrees().clamp(-LATITUDE_MAX, LATITUDE_MAX);
     Point { longitude: f64::atan2(y, x).to_degrees(), latitude }

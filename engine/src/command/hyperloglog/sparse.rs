@@ -86,7 +86,7 @@ pub(super) fn visit(text: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> Com
             return Err(CORRUPT);
         }
         visit(first..first + run.len, run.rank);
-        first = first + run.len;
+        first += run.len;
         end = run.end;
     }
     if first == REGISTER_COUNT && end == text.len() { Ok(()) } else { Err(CORRUPT) }

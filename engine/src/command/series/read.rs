@@ -37,7 +37,7 @@ pub struct Meter<'c> {
 impl Meter<'_> {
     pub fn charge(&mut self, ns: usize, values: usize) -> CommandResult {
         let before = self.value_count;
-        self.spent_ns = self.spent_ns + ns;
+        self.spent_ns += ns;
         self.value_count = before + values;
         self.bound.admit(self.spent_ns / ROW_NS)?;
         check_value_count(self.value_count)?;

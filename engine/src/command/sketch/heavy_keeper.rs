@@ -103,7 +103,7 @@ fn decay(
         if failures >= trials {
             break;
         }
-        *count = *count - 1;
+        *count -= 1;
         trials = trials - failures - 1;
         if *count == 0 {
             return Ok(Some(trials + 1));

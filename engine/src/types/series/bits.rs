@@ -50,8 +50,8 @@ impl<'a> Reader<'a> {
                 visit(word & ((1 << width) - 1));
                 word >>= width;
             }
-            self.position = self.position + 4 * width as usize;
-            count = count - 4;
+            self.position += 4 * width as usize;
+            count -= 4;
         }
         (0..count).for_each(|_| visit(self.take(width)));
     }

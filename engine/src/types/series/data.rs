@@ -326,10 +326,9 @@ impl Series {
         change(&mut samples);
         if samples.is_empty()
             && let Some(key) = self.chunk_up_to(i64::MAX).map(|chunk| chunk.last_time)
+            && let Some(chunk) = self.remove_chunk(key)
         {
-            if let Some(chunk) = self.remove_chunk(key) {
-                chunk.decode(&mut samples);
-            }
+            chunk.decode(&mut samples);
         }
         self.tail = Encoder::default();
         self.last = NO_SAMPLE;

@@ -85,8 +85,8 @@ pub(super) fn summarize(
                 block_left = BLOCK_LEN;
             }
             let taken = left.min(block_left);
-            left = left - taken;
-            block_left = block_left - taken;
+            left -= taken;
+            block_left -= taken;
             if only_sums
                 && taken == BLOCK_LEN
                 && let Some(block) = reader.take_narrow(block_width)
@@ -150,7 +150,7 @@ fn runs_by_bucket(
         let regular_end = time.wrapping_add(usual.wrapping_mul(len as i64));
         if width == 0 && regular_end <= end {
             time = regular_end;
-            run.1 = run.1 + len;
+            run.1 += len;
             continue;
         }
         reader.take_each(len, width, |deviation| {

@@ -41,7 +41,7 @@ impl Encoder {
             self.put_difference(sample.value.to_bits() ^ self.previous.value.to_bits());
         }
         self.previous = sample;
-        self.count = self.count + 1;
+        self.count += 1;
     }
 
     pub(crate) fn first_time(&self) -> Option<i64> {

@@ -132,8 +132,8 @@ impl Tree {
                 (at..at + 1, self.branches(&children))
             }
             Some(Node::Leaf(old)) if old.key() == key => {
-                self.len = self.len - 1;
-                self.bytes = self.bytes - arc_bytes(&old.0);
+                self.len -= 1;
+                self.bytes -= arc_bytes(&old.0);
                 (at..at + 1, self.leaves(new))
             }
             Some(Node::Leaf(old)) if old.key() < key => (at + 1..at + 1, self.leaves(new)),

@@ -149,8 +149,8 @@ fn written() -> Written {
         if round % 7 == 6 {
             // Two successive leaders each overwrite the tail with fewer entries.
             for back in [3, 2] {
-                index = index - back;
-                term = term + 1;
+                index -= back;
+                term += 1;
                 written.add(SHARD, index, term, 10);
             }
         }

@@ -227,7 +227,7 @@ impl Lane {
         let payload = self.open_batch.take().buffer;
         let previous_stamp = self.batched_progress.stamp;
         self.batched_progress = self.progress;
-        self.bytes = self.bytes + payload.len();
+        self.bytes += payload.len();
         self.batches.push(Batch {
             shard: self.shard,
             previous_stamp,

@@ -98,7 +98,7 @@ impl Parser {
             && let Some(after) = arg.get(len + 2..)
         {
             ranges.push(ArgRange { start: (buffer.len() - arg.len()) as u32, len: len as u32 });
-            remaining = remaining - 1;
+            remaining -= 1;
             rest = after;
             if remaining == 0 {
                 return Some(buffer.len() - rest.len());

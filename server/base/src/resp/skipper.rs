@@ -26,7 +26,7 @@ impl Skipper {
         let mut rest = input;
         loop {
             let skipped = self.bytes_left.min(rest.len());
-            self.bytes_left = self.bytes_left - skipped;
+            self.bytes_left -= skipped;
             rest = &rest[skipped..];
             let end = memchr(b'\n', &rest[..rest.len().min(HEADER_BYTES_MAX)]);
             if self.is_done() || end.is_none() && rest.len() < HEADER_BYTES_MAX {
@@ -37,7 +37,7 @@ impl Skipper {
             let len = digits.and_then(engine::number::parse_i64).filter(|len| *len >= 0);
             let len = len.ok_or_else(|| ProtocolError("invalid bulk length".into()))?;
             self.bytes_left = len as usize + 2;
-            self.args_left = self.args_left - 1;
+            self.args_left -= 1;
             rest = after;
         }
     }

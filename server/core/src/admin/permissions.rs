@@ -276,7 +276,7 @@ pub(crate) fn report_denial(
     for core in context.other_cores().filter(|it| *it == COORDINATOR || reason == Reason::Password)
     {
         let request = CoreRequest::Refused(Arc::clone(&refusal));
-        context.outbox.send(core, Message::Request { from, ticket, request: request });
+        context.outbox.send(core, Message::Request { from, ticket, request });
     }
 }
 

@@ -240,7 +240,7 @@ pub(crate) fn on_large_batch_applied(
     core: &mut Core,
     LargeBatch { batch, mut shards, result, .. }: LargeBatch,
 ) {
-    core.standby.batches_on_workers = core.standby.batches_on_workers - 1;
+    core.standby.batches_on_workers -= 1;
     core.standby.due_ns = 0;
     record_result(core, batch.shard, result);
     core.return_loan(Loan::from_worker(&mut shards));

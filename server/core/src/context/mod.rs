@@ -312,7 +312,7 @@ impl Context {
         let (local_core, cores) = (self.id, self.config.cores as u16);
         for core in (0..cores).filter(|core| *core != local_core) {
             let request = request.clone();
-            self.outbox.send(core, Message::Request { from: local_core, ticket, request: request });
+            self.outbox.send(core, Message::Request { from: local_core, ticket, request });
         }
     }
 

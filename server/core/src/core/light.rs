@@ -58,8 +58,8 @@ pub(super) fn is_light(core: &Core, message: &Message) -> bool {
 fn are_light_scatters<'a>(mut scatters: impl Iterator<Item = &'a Scatter>) -> bool {
     let (mut parts, mut bytes) = (0, 0);
     scatters.all(|scatter| {
-        parts = parts + scatter.parts.len();
-        bytes = bytes + scatter.args.bytes();
+        parts += scatter.parts.len();
+        bytes += scatter.args.bytes();
         parts <= LIGHT_COMMANDS_MAX
             && bytes <= LIGHT_BYTES_MAX
             && scatter.parts.iter().all(|part| {

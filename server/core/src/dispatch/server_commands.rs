@@ -211,9 +211,7 @@ impl Core {
                 continue;
             }
             let request = CoreRequest::Holders(WatchMode::Always);
-            context
-                .outbox
-                .send(core, Message::Request { from: context.id, ticket, request: request });
+            context.outbox.send(core, Message::Request { from: context.id, ticket, request });
         }
     }
 }

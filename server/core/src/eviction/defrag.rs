@@ -145,7 +145,7 @@ impl Defragmenter {
         // Return free pages even with defragmentation off. Bounded, as a busy core always has more.
         if self.trims * TRIMMED_BYTES_MIN < wasted && heap.trim() {
             self.due_ns = now_ns + TRIM_PERIOD_NS;
-            self.trims = self.trims + 1;
+            self.trims += 1;
             return;
         }
         // Other threads may still be freeing blocks in this core's pages.

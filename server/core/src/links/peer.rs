@@ -411,7 +411,7 @@ impl Route {
             self.restart_rotation(now_ns);
             return true;
         }
-        self.tried = self.tried + 1;
+        self.tried += 1;
         self.is_plain = false;
         if self.tried < address_count {
             self.state = RouteState::Due { at_ns: now_ns };

@@ -94,8 +94,8 @@ impl HeavyKeys {
     fn add(&mut self, key: &[u8], weight: u64) {
         let key = &key[..key.len().min(KEY_BYTES_MAX)];
         if let Some((credit, sum)) = self.0.get_mut(key) {
-            *credit = *credit + weight;
-            *sum = *sum + weight;
+            *credit += weight;
+            *sum += weight;
             return;
         }
         self.0.insert(key.into(), (weight, weight));

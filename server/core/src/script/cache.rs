@@ -132,7 +132,7 @@ impl Cache {
             self.evict_unpinned(&mut spared);
             self.unpinned.push_back(sha);
         }
-        self.position = self.position + 1;
+        self.position += 1;
         self.last_stamp = self.last_stamp.max(load.stamp);
         let (position, hints) = (self.position, RunHints::default());
         self.by_position.insert(position, sha);
@@ -157,7 +157,7 @@ impl Cache {
         }
         self.unpinned.retain(|sha| self.scripts.contains_key(sha));
         if let Some(stamp) = stamp.filter(|stamp| *stamp > self.last_flush.1) {
-            self.position = self.position + 1;
+            self.position += 1;
             self.last_stamp = self.last_stamp.max(stamp);
             self.last_flush = (self.position, stamp);
         }

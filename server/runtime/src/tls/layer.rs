@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use base::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
 use base::machine::line_rate::LineRate;
+use replication::link::channel::Channel;
 
 use super::acceptor::{Acceptor, lock};
 use super::error::TlsError;
@@ -88,6 +89,18 @@ impl<M: Machine> Machine for Layer<M> {
             slots[index] = Some(tls_conn);
         }
         self.machine.on_client_moved(conn, client_id);
+    }
+
+    fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
+        self.machine.on_certified(conn, names);
+    }
+
+    fn stays_plain(&self, conn: ConnId) -> bool {
+        self.machine.stays_plain(conn)
+    }
+
+    fn on_secured(&mut self, conn: ConnId, channel: Channel) {
+        self.machine.on_secured(conn, channel);
     }
 
     fn on_input(&mut self, input: Input<'_, M::Message, M::LogDone>) {

@@ -104,6 +104,14 @@ impl<M: Machine> Machine for NodeLayer<M> {
         self.machine.on_certified(conn, names);
     }
 
+    fn stays_plain(&self, conn: ConnId) -> bool {
+        self.machine.stays_plain(conn)
+    }
+
+    fn on_secured(&mut self, conn: ConnId, channel: Channel) {
+        self.machine.on_secured(conn, channel);
+    }
+
     #[inline]
     fn on_input(&mut self, input: In<'_, M>) {
         let is_peer_input = match input {
@@ -348,7 +356,7 @@ impl<M: Machine> NodeLayer<M> {
 
     #[inline(never)]
     fn end_turn_with_peers(&mut self, outputs: &mut Vec<Out<M>>) -> Option<u64> {
-        self.turn = self.turn + 1;
+        self.turn += 1;
         self.sealed_bytes = 0;
         let mut steps = 0;
         while steps < NODE_HANDSHAKE_STEPS_MAX

@@ -37,7 +37,7 @@ impl World {
         cluster.lost = all.filter(|other| *other != cluster.node).collect();
         cluster.nodes.retain(|(other, _)| *other == cluster.node);
         cluster.detached = true;
-        cluster.epoch = cluster.epoch + 1;
+        cluster.epoch += 1;
         cluster.names = Vec::new();
         let mut copy = match Node::start(&config, node.disk.durable(), &mut self.rng) {
             Err(_) if original.is_rotten => return Ok(()),

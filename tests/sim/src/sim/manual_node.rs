@@ -157,8 +157,8 @@ impl ManualDriver {
         let (mut used, mut count) = (0, 0);
         while let Some((reply, len)) = parse(&bytes[used..]).expect("replies") {
             assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
-            used = used + len;
-            count = count + 1;
+            used += len;
+            count += 1;
         }
         assert_eq!(used, bytes.len(), "whole replies");
         count

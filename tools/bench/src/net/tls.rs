@@ -1,7 +1,7 @@
 //! TLS, with the flags of `redis-cli`.
 
 use std::io::{ErrorKind, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
@@ -115,12 +115,12 @@ pub(crate) fn unseal(
     Ok(())
 }
 
-fn read(path: &PathBuf) -> Result<Vec<u8>> {
+fn read(path: &Path) -> Result<Vec<u8>> {
     let text = crate::read_text(path).with_context(|| format!("cannot read {}", path.display()))?;
     Ok(text.into_bytes())
 }
 
-fn read_certificates(path: &PathBuf) -> Result<Vec<CertificateDer<'static>>> {
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let found: Vec<_> = CertificateDer::pem_slice_iter(&read(path)?).flatten().collect();
     ensure!(!found.is_empty(), "{} has no certificate in PEM form", path.display());
     Ok(found)

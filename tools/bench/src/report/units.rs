@@ -35,13 +35,13 @@ pub(crate) fn date(unix_s: u64) -> String {
     let (cycles, mut day) = (unix_s / 86_400 / 146_097, unix_s / 86_400 % 146_097);
     let (mut year, mut month) = (1970 + cycles * 400, 0);
     while day >= days_of(year) {
-        day = day - days_of(year);
-        year = year + 1;
+        day -= days_of(year);
+        year += 1;
     }
     let months = [31, days_of(year) - 337, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
     while day >= months[month] {
-        day = day - months[month];
-        month = month + 1;
+        day -= months[month];
+        month += 1;
     }
     let (hour, minute) = (unix_s / 3600 % 24, unix_s / 60 % 60);
     format!("{year}-{:02}-{:02} {hour:02}:{minute:02} UTC", month + 1, day + 1)

@@ -455,7 +455,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Status { json, at, host, port } => at.server().and_then(|mut server| {
             server.host = host.unwrap_or(server.host);
             server.port = port.unwrap_or(server.port);
-            Ok(status::print_cluster(&server, json, out)?)
+            status::print_cluster(&server, json, out)
         }),
         Action::Import { options, at } => import::import(&options, &at.server()?, out),
         Action::Migrate { options, at } => migrate::migrate(&options, &at.server()?, out),

@@ -75,7 +75,7 @@ impl Key<'_> {
         self.for_each_item(|item| {
             let (command, length) = measure(&item);
             length_command = command;
-            sent = sent + length;
+            sent += length;
             has_deadlines |= matches!(item, Item::Field { deadline_ms: Some(_), .. });
             self.send_item(item, outlet)
         })?;

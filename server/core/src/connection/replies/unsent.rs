@@ -13,7 +13,7 @@ fn reply_ends<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Vec<usize> {
         while !rest.is_empty() {
             let (used, kind) = scanner.scan(rest);
             rest = &rest[used..];
-            offset = offset + used;
+            offset += used;
             ends.extend(matches!(kind, ScanResult::Reply { .. }).then_some(offset));
         }
     }

@@ -254,7 +254,7 @@ impl Queue {
             part_bytes => part_bytes.min(unsent_bytes),
         };
         let bytes = self.buffer[self.sent..][..due_bytes.min(bytes_max)].to_vec();
-        self.sent = self.sent + bytes.len();
+        self.sent += bytes.len();
         self.unsent_part_bytes = due_bytes - bytes.len();
         bytes
     }

@@ -121,7 +121,7 @@ impl Replication {
              these cores. A link between nodes may be broken, or a shard damaged or still loading"
         );
         let settling = &mut self.leadership.settling;
-        settling.failure_count = settling.failure_count + 1;
+        settling.failure_count += 1;
         settling.gave_way_ns = now_ns;
         self.with_replica(0, |_, replica| replica.group.hand_over(successor));
     }

@@ -72,7 +72,7 @@ impl Handover {
                 if now_ns >= deadline_ns {
                     handover.not_before_ns = now_ns + 4 * pause_timeout_ns(handover.failures);
                     handover.stage = Stage::Idle;
-                    handover.failures = handover.failures + 1;
+                    handover.failures += 1;
                 }
                 false
             }

@@ -107,7 +107,7 @@ impl Replication {
         self.split.wake();
         lead.not_before_ns = context.now.mono_ns + 4 * lead.timeout_ns();
         lead.attempt = None;
-        lead.failures = lead.failures + 1;
+        lead.failures += 1;
         if lead.failures == ATTEMPTS_MAX {
             lead.abort_reason.get_or_insert(cause);
         }
@@ -130,9 +130,7 @@ impl Replication {
             return None;
         }
         let above = |highest: u64, margin: u64| (highest / margin + 2) * margin;
-        let mut split = OnlineSplit::default();
-        split.revision = layout.revision;
-        split.term = 1;
+        let mut split = OnlineSplit { revision: layout.revision, term: 1, ..Default::default() };
         split.point.shards = count.into();
         split.point.time_ms = context.now.unix_ms;
         // With the revision, a copied directory with an earlier promise is seen to be behind.

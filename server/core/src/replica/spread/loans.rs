@@ -37,7 +37,7 @@ fn compute_allowances(reports: &[Option<&ShardReport>], target_bytes: u64) -> Ve
         for node in report.members() {
             let (bytes, count) = usage_by_node.entry(node).or_default();
             *bytes = bytes.saturating_add(report.bytes);
-            *count = *count + 1;
+            *count += 1;
         }
     }
     let allowance_on_node = |report: &ShardReport, (bytes, count): (u64, u64)| match target_bytes

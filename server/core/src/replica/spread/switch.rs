@@ -34,7 +34,7 @@ impl Replication {
             let Members { voters, learners, mut roster, .. } =
                 first_replica.group.members().clone();
             roster.layout.leaders = Leaders::Spread;
-            roster.layout.revision = roster.layout.revision + 1;
+            roster.layout.revision += 1;
             is_proposed = first_replica.group.can_change()
                 && first_replica.group.step_to(&voters, &learners, &roster).is_ok();
         });

@@ -231,8 +231,8 @@ impl ScatterBuilder {
                 }
             }
             let count = if has_exec { commands.len() + 1 } else { 1 };
-            at = at + count;
-            distance = distance + count as i64;
+            at += count;
+            distance += count as i64;
         }
     }
 

@@ -202,7 +202,7 @@ impl Core {
             if let (None, Next::Inline { consumed }) = (first_not_run, next)
                 && with_inline_args(connection, |client, args| self.run_in_trip(client, args, held))
             {
-                used_bytes = used_bytes + consumed;
+                used_bytes += consumed;
                 may_continue = true;
             }
             connection.parser.reset();
