@@ -1,5 +1,5 @@
-//! The kinds of failure on which the archive's readers and writers act. The released interfaces
-//! carry errors as strings, so this module both prints them and recognizes them.
+//! The kinds of failure on which the archive's readers and writers act. Errors are strings, so this
+//! module both prints them and recognizes them.
 
 use std::fmt::Display;
 

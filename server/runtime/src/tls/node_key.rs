@@ -1,11 +1,11 @@
 //! The key of a node: an Ed25519 key in the file `node.key` of its data directory. Blocks.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::File;
+use std::io;
 use std::path::Path;
 
 use aws_lc_rs::signature::Ed25519KeyPair;
+use base::directory::origin::write_whole;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use replication::link::channel::Fingerprint;
@@ -46,21 +46,14 @@ pub(super) fn load_or_create(directory: &Path) -> Result<(CertifiedKey, Fingerpr
 fn create(directory: &Path) -> io::Result<()> {
     let key = Ed25519KeyPair::generate().and_then(|key| key.to_pkcs8v1());
     let key = STANDARD.encode(key.map_err(|_| io::Error::other("no key could be made"))?);
-    let temporary = directory.join(format!("{FILE}.new"));
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
     let label = "PRIVATE KEY";
-    file.write_all(format!("-----BEGIN {label}-----\n{key}\n-----END {label}-----\n").as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, directory.join(FILE))?;
-    File::open(directory)?.sync_all()
+    let text = format!("-----BEGIN {label}-----\n{key}\n-----END {label}-----\n");
+    write_whole(directory, FILE, |_| Ok(text))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
