@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use faults::{Fault, plant};
+use faults::Fault;
 use replication::checkpoint::catalogue::parse_name;
 
 use super::bounds::{MS, ask_once, leader, others, seen};
@@ -134,12 +134,12 @@ fn power_fails_after_empty_entry(seed: u64) -> Result<(), String> {
     let filler = format!("SET a {}", "x".repeat(2_000));
     (0..300).try_for_each(|_| world.run_ok(writer, &filler))?;
     // As if no tick came before the power fails.
-    plant(Some(Fault::MarkerUnsaid));
-    let commands = ["MSET a 1 b 1", "SET b 2", "SET b 3", "SET b 4"];
-    let written = commands.into_iter().try_for_each(|command| world.run_ok(writer, command));
-    let written = written.and_then(|()| world.pass_time(20 * MS));
-    plant(None);
-    written?;
+    Fault::MarkerUnsaid.plant_in(|| {
+        for command in ["MSET a 1 b 1", "SET b 2", "SET b 3", "SET b 4"] {
+            world.run_ok(writer, command)?;
+        }
+        world.pass_time(20 * MS)
+    })?;
     (0..3).for_each(|machine| world.stop(machine, false, 1));
     world.pass_time(ELECTION_NS_MAX)?;
     let reader = world.open_client(leader(&world));
