@@ -34,7 +34,8 @@ fn save_outlasts_a_change_of_members_and_counts_as_no_failure() {
 
 #[test]
 fn leader_and_followers_rewrite_their_removed_logs_and_checkpoints() {
-    let mut cluster = Cluster::start_steady(3).unwrap();
+    let flags = ["--cores", "2", "--election-timeout-ms", "4000"];
+    let mut cluster = Cluster::start_with(3, &flags).unwrap();
     let fill = (0..100).map(|key| format!(" key:{key} {key}")).collect::<String>();
     assert_eq!(cluster.ask(&format!("MSET{fill}")).unwrap(), Value::ok());
     cluster.await_equal().unwrap();
@@ -52,9 +53,13 @@ fn leader_and_followers_rewrite_their_removed_logs_and_checkpoints() {
     }
     for place in 0..3 {
         let server = cluster.servers[place].as_ref().unwrap();
-        server.await_line("are sound again", WAIT_MAX).unwrap();
+        // Both cores must finish, since the last node to stop has no majority for a checkpoint.
+        let mut pending = vec!["core=0", "core=1"];
+        while !pending.is_empty() {
+            let line = server.await_line("are sound again", WAIT_MAX).unwrap();
+            pending.retain(|core| !line.contains(core));
+        }
     }
-    // A stop also waits for the cores that have not finished yet.
     (0..3).for_each(|place| cluster.stop(place).unwrap());
     for place in 0..3 {
         let command = std::process::Command::new(harness::server::binary().unwrap());
