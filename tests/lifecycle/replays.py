@@ -19,6 +19,8 @@ from pathlib import Path
 from check import CTL, ENV, QUORING, ask, limited_cgroup, main, reserve_port, spawn, until
 
 WORKLOADS = 4
+# This workload has a long log, which a restore reads a second time for the newest users.
+LONG_LOG_SEED = 936628741148233723
 ALLOWANCE = 1.15
 PHASE_BYTES = 40 * 10**6
 OBJECT_BYTES = 16 << 20
@@ -123,7 +125,7 @@ def run_workload(stack: ExitStack, seed: int) -> None:
 
 def run(_: ExitStack) -> None:
     first = int(os.environ.get("QUORING_SEED", "1"))
-    for seed in range(first, first + WORKLOADS):
+    for seed in [LONG_LOG_SEED, *range(first, first + WORKLOADS)]:
         with ExitStack() as stack:
             run_workload(stack, seed)
 

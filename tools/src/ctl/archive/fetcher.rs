@@ -52,10 +52,7 @@ impl Fetcher {
             plan.images.iter().flat_map(|image| image.parts.iter().enumerate()).collect();
         parts.sort_unstable();
         let names = parts.into_iter().map(|(_, name)| name.clone()).chain(plan.log_objects());
-        // A restore must fit the memory that the server had, which is more than its data.
-        let data_bytes: u64 = plan.images.iter().map(|image| image.payload_bytes).sum();
-        let budget = budget_of(space).min(data_bytes as usize / 4);
-        self.read_in_batches((space, budget), "restoring", names, |objects| {
+        self.read_in_batches((space, budget_beside(plan, space)), "restoring", names, |objects| {
             let bodies = objects.into_iter().map(|body| body.map(SharedBytes::from));
             let bodies = bodies.collect::<Result<Vec<_>, _>>()?;
             let apply =
@@ -66,17 +63,20 @@ impl Fetcher {
         Ok(shards.map_err(Error::msg)?.into_iter().flatten().collect())
     }
 
-    /// Passes the verified bodies to `on_batch` in order, in batches.
-    pub(crate) fn read(
+    /// As [`Fetcher::read_within`], in batches that fit beside the restored data of `plan`.
+    pub(crate) fn read_beside(
         &self,
+        plan: &Plan,
         activity: &'static str,
         names: impl Iterator<Item = String>,
         on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
     ) -> Result<()> {
-        self.read_within(&Space::default(), activity, names, on_batch)
+        let space = Space::default();
+        self.read_in_batches((&space, budget_beside(plan, &space)), activity, names, on_batch)
     }
 
-    /// As [`Fetcher::read`], in batches that fit the memory limit of `space`.
+    /// Passes the verified bodies to `on_batch` in order, in batches that fit the memory limit of
+    /// `space`.
     pub(crate) fn read_within(
         &self,
         space: &Space,
@@ -162,6 +162,12 @@ impl Fetcher {
         }
         Ok(Some(body))
     }
+}
+
+/// A restore must fit the memory that the server had, which is more than its data.
+fn budget_beside(plan: &Plan, space: &Space) -> usize {
+    let data_bytes: u64 = plan.images.iter().map(|image| image.payload_bytes).sum();
+    budget_of(space).min(data_bytes as usize / 4)
 }
 
 /// The memory for concurrent requests.

@@ -29,7 +29,7 @@ pub(super) fn update(
         return Ok(());
     };
     let mut logins = Logins::new(Default::default(), 0);
-    let read = fetcher.read("reading users", Logins::objects(&newest), |bodies| {
+    let read = fetcher.read_beside(plan, "reading users", Logins::objects(&newest), |bodies| {
         bodies.into_iter().try_for_each(|body| logins.read(&body?))
     });
     read.context(FAILED)?;
