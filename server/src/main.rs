@@ -87,12 +87,15 @@ fn start(flags: Flags) -> Result<(), StartError> {
     let is_durable = config.durability != Durability::None;
     let files = startup::next_start::files(&config);
     let tls_path = stored_tls::path(&config);
-    startup::run(config, |_| {
+    // Clients must not act on an edit of the configuration that a crash could still undo.
+    let before_serving = || {
         if let Some(text) = remaining_tls
             && let Err(error) = runtime::host::replace_text(&tls_path, &text)
         {
             tracing::warn!("cannot update {}: {error}", tls_path.display());
         }
+    };
+    startup::run(config, before_serving, || {
         // A pipe cannot be read a second time.
         let is_watchable = !files.is_empty() && files.iter().all(|it| it.is_file() || !it.exists());
         if let Some(Err(error)) = is_watchable.then(|| restart::watch::start(files)) {

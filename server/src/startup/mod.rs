@@ -74,7 +74,7 @@ use runtime::host::ExitState;
 use runtime::signals::Signals;
 use runtime::socket::Listening;
 use runtime::threads::provide_descriptors;
-use runtime::{Io, LogConfig, Running};
+use runtime::{Io, LogConfig};
 use server_core::core::{Core, CoreStart};
 use storage::archive::copies;
 use storage::known_peers::PersistedPeers;
@@ -87,13 +87,16 @@ use storage::replay::Replayed;
 use storage::scrubber::Scrubber;
 use storage::segments::{core_directories, create_first_segment};
 use storage::split::disk::RealDisk;
-#[doc(hidden)] // Version 0.1 defined these here.
-pub use storage::{checkpoint_files, recovery, replay};
-use storage::{journal, keys, values};
+use storage::{checkpoint_files, journal, keys, recovery, replay, values};
 
-/// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
-/// For a split of its cluster's shards the process starts again instead.
-pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), StartError> {
+/// Runs the server until it is told to stop. For a split of its cluster's shards the process starts
+/// again instead. `before_serving` is called with the data directory locked and before any core
+/// runs, and `on_ready` once every core takes clients.
+pub fn run(
+    mut config: Config,
+    before_serving: impl FnOnce(),
+    on_ready: impl FnOnce(),
+) -> Result<(), StartError> {
     // Before any other thread exists.
     let signals = Signals::listen()?;
     encryption::protect_memory(&config)?;
@@ -159,11 +162,12 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         Ok(DrivenCore(Core::new(start)))
     };
     access.warn_of_users(&users);
+    before_serving();
     tls.run(runtime_config, make, |running| {
         endpoint.iter().for_each(|endpoint| endpoint.attach(running.messenger()));
         watcher::start(&config, running.turn_marks(), node, node_tls);
         banner.announce(running, &config, &users);
-        on_ready(running);
+        on_ready();
     })
     .inspect_err(|_| remove_journal())?;
     let Some(lock) = lock else { return Ok(()) };
