@@ -74,6 +74,11 @@ impl Core {
     #[inline(never)]
     pub(crate) fn grant_claims(&mut self, only_shard: Option<u16>) {
         let mut claims = std::mem::take(&mut self.waiting.claims);
+        // The claimant admits writes by the last report, which must cover the previous borrower's.
+        for (shard, _) in &claims {
+            self.memory.update_usage(&self.context, &self.store, &[*shard]);
+        }
+        self.memory.report_memory(&mut self.context);
         claims.retain(|&(shard, claim)| {
             let grant = match self.claim_denial(shard, claim) {
                 Some(denial) => denial,
