@@ -43,17 +43,6 @@ pub(crate) const MIN_OR_MAX_NOT_A_FLOAT: CommandError =
 pub(crate) const TIMEOUT_NOT_A_FLOAT: CommandError =
     CommandError::new("ERR timeout is not a float or out of range");
 pub(crate) const TIMEOUT_NEGATIVE: CommandError = CommandError::new("ERR timeout is negative");
-pub(crate) const VERSION_NOT_RAISED: CommandError = CommandError::new(
-    "ERR this needs version 3 of the data: upgrade the other nodes if there are any, then run \
-     quoring-ctl raise-version",
-);
-
-/// [`VERSION_NOT_RAISED`] for any version.
-#[cold]
-pub fn version_not_raised(version: u16) -> CommandError {
-    let text = String::from_utf8_lossy(&VERSION_NOT_RAISED.0).replace('3', &version.to_string());
-    CommandError::from_text(text)
-}
 
 /// `name` as the client gave it, in lower case; a subcommand as `parent|sub`.
 pub fn wrong_arity(name: &str) -> CommandError {

@@ -1,6 +1,7 @@
-//! The cluster version determines which formats log entries may use. A binary can apply a range of
-//! versions, but writes only formats that the cluster version allows. This permits rolling
-//! upgrades, and downgrades until the version is raised (`docs/adr/0018`).
+//! The cluster version determines which formats log entries may use (`docs/adr/0018`). A binary
+//! reads the entries of every version up to its own, but serves only at [`Version::OLDEST_SERVED`]
+//! or above. It writes only formats that the cluster version allows, which permits a rolling
+//! upgrade from the previous release, and a downgrade until the version is raised.
 //!
 //! | version | what it may emit beside all before it |
 //! | --- | --- |
@@ -15,7 +16,7 @@
 //! | 9 | time series, sketches, suggestions, synonyms, index options; splits with an archive |
 //! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
 //! | 11 | notices of long turns; LOADING; removals of ranges; logged cuts of spread leaders |
-//! | 12 | digests of `user` lines; the password for copies; kills on all nodes |
+//! | 12 | the password for copies; deletions of missing keys after a flush |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -29,50 +30,15 @@ use std::fmt;
 pub struct Version(pub u16);
 
 impl Version {
-    /// The oldest version that this binary supports.
-    pub const OLDEST: Version = Version(1);
+    /// The version of the previous release. Links require it of every peer, and a leader raises an
+    /// older group to it before serving.
+    pub const OLDEST_SERVED: Version = Version(11);
     /// The newest supported version, which new clusters use.
     pub const NEWEST: Version = Version(12);
-    /// Adds short entry heads.
-    pub(crate) const SHORT_HEADS: Version = Version(2);
-    /// Adds streams and hash field expiry.
-    pub const STREAMS: Version = Version(3);
-    /// Adds users and libraries.
-    pub const SYSTEM: Version = Version(4);
-    /// Forbids plaintext links, and adds token logins.
-    pub const CLOSED: Version = Version(5);
-    /// Adds spread leaders.
-    pub const SPREAD: Version = Version(6);
-    /// Adds shard splits, and clusters of more than 32 nodes.
-    pub const WIDE: Version = Version(7);
-    /// Adds cluster settings.
-    pub const SETTINGS: Version = Version(8);
-    /// Adds splits that continue their archive.
-    pub const ARCHIVED_SPLITS: Version = Version(9);
-    /// Shards split while the nodes serve, and SCAN cursors survive that.
-    pub const ONLINE_SPLITS: Version = Version(9);
-    /// Checkpoints may refer to value files, and are then sent without a known size.
-    pub const VALUE_FILES: Version = Version(9);
-    /// Every leader honors CLIENT ROLLBACK.
-    pub const ROLLBACK: Version = Version(9);
-    /// Every leader logs a value again for a follower that cannot read it.
-    pub const REWRITES: Version = Version(10);
-    /// Every leader logs an empty entry for a follower whose log an idle shard pins.
-    pub const REQUESTED_ENTRIES: Version = Version(10);
-    /// Subscribers move to the next leader in a planned hand-over.
-    pub const MOVED_SUBSCRIBERS: Version = Version(10);
-    /// A node tells its peers that one of its cores is busy with a long turn.
-    pub const BUSY_NOTICES: Version = Version(11);
-    /// The system record that keeps applications out of an incomplete database.
-    pub const LOADING: Version = Version(11);
-    /// The cuts of spread leaders are in the log of shard 0.
-    pub const LOGGED_CUTS: Version = Version(11);
-    /// The log has the outcomes of forwarded commands.
-    pub const OUTCOMES: Version = Version(11);
     /// A leader takes each node's `user` lines, and keeps a record of the password for copies.
     pub const REVOCATIONS: Version = Version(12);
 
-    /// Encodes the version minus 1, so that the zeros sent by older binaries mean version 1.
+    /// Encodes the version minus 1.
     pub fn encode(self) -> [u8; 2] {
         self.0.saturating_sub(1).to_le_bytes()
     }
@@ -94,7 +60,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// The range of cluster versions that a binary supports.
+/// The range of cluster versions whose entries a binary can apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
     pub least: Version,
@@ -103,9 +69,7 @@ pub struct Versions {
 
 impl Versions {
     /// This binary's range.
-    pub const OWN: Versions = Versions { least: Version::OLDEST, most: Version::NEWEST };
-    /// The range of older binaries that report none.
-    pub const UNSAID: Versions = Versions { least: Version(1), most: Version(1) };
+    pub const OWN: Versions = Versions { least: Version(1), most: Version::NEWEST };
 
     pub fn contains(self, version: Version) -> bool {
         (self.least..=self.most).contains(&version)
@@ -143,19 +107,15 @@ impl UnsupportedVersion {
             Err(UnsupportedVersion { version, applied })
         }
     }
-}
 
-impl UnsupportedVersion {
     /// Advice for the operator. `location` names the node with that binary.
     pub fn remedy(&self, location: &str) -> String {
-        let version = self.version;
-        match version < self.applied.least {
-            true => format!(
-                "Start the previous release {location}, raise the version (quoring-ctl \
-                 raise-version), and only then this one"
-            ),
-            false => format!("Start a binary that supports {version} {location}"),
+        if self.applied.most < Version::OLDEST_SERVED {
+            return "A rolling upgrade must begin at release 0.6.0. Stop all nodes that run an \
+                    earlier release, and start them with this one"
+                .into();
         }
+        format!("Start a binary that supports {} {location}", self.version)
     }
 }
 
@@ -177,15 +137,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_read_back_and_zeros_are_the_first_version() {
+    fn a_range_is_read_back_and_its_refusal_names_the_remedy() {
         let range = Versions { least: Version(2), most: Version(0x0103) };
         assert_eq!(range.encode(), [1, 0, 2, 1]);
         assert_eq!(Versions::decode(range.encode()), range);
-        assert_eq!(Versions::decode([0; 4]), Versions::UNSAID);
         assert!(range.contains(Version(2)) && range.contains(Version(0x0103)));
         assert!(!range.contains(Version(1)) && !range.contains(Version(0x0104)));
-        let say =
-            |version| UnsupportedVersion::check(range, Version(version)).unwrap_err().to_string();
-        assert!(say(1).contains("the previous release") && say(300).contains("supports 300"));
+        let say = |most, version| {
+            let range = Versions { least: Version(1), most: Version(most) };
+            UnsupportedVersion::check(range, Version(version)).unwrap_err().to_string()
+        };
+        assert!(say(10, 11).contains("Stop all nodes") && say(11, 12).contains("supports 12"));
     }
 }

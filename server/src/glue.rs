@@ -46,10 +46,6 @@ impl Machine for DrivenCore {
         self.0.on_certified(conn, names);
     }
 
-    fn stays_plain(&self, conn: ConnId) -> bool {
-        self.0.stays_plain(conn)
-    }
-
     fn on_secured(&mut self, conn: ConnId, channel: Channel) {
         self.0.on_secured(conn, channel);
     }

@@ -128,8 +128,8 @@ class Server:
     def names(self, database: int, command: str) -> list[str]:
         return sorted(self.ask(f"SELECT {database}", command).decode().split()[3:-1:2])
 
-    def await_service(self) -> None:
-        wait_for("a server", lambda: self.ask("DEL nothing").startswith(b":0"))
+    def await_service(self, probe: str = "DEL nothing") -> None:
+        wait_for("a server", lambda: self.ask(probe).startswith(b":0"))
 
     def write_round(self, turn: int, expected: bytes) -> None:
         if self.ask(*writes(turn)) != expected:
@@ -195,14 +195,16 @@ def fill(leader: Server, followers: Sequence[Server], replies: Sequence[bytes]) 
     leader.ask("SET expired v PX 3000")
 
 
-def start_cluster(stack: ExitStack, command: Sequence[str | Path], folder: Path) -> list[Server]:
+def start_cluster(
+    stack: ExitStack, command: Sequence[str | Path], folder: Path, probe: str = "DEL nothing"
+) -> list[Server]:
     """Starts three nodes. The leader comes first."""
     ports = dict(enumerate(free_ports(3), 1))
     command = [*command, "--cluster-token", TOKEN, "--election-timeout-ms", "4000", "--nodes"]
     command.append(",".join(f"{node}=127.0.0.1:{port}" for node, port in ports.items()))
     nodes = [Server(stack, [*command, "--node", str(n)], folder / f"node-{n}") for n in ports]
     for node in nodes:
-        node.await_service()
+        node.await_service(probe)
     return sorted(nodes, key=lambda node: b"role:master" not in node.ask("INFO replication"))
 
 

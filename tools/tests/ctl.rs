@@ -401,7 +401,7 @@ fn a_majority_is_given_up_only_on_purpose_and_by_a_node_of_a_cluster() {
 
 /// The token is read from a file, or from standard input, which is empty here.
 #[test]
-fn a_token_is_read_from_a_file_and_one_that_older_programs_lack_is_given_on_purpose_only() {
+fn a_token_is_read_from_a_file() {
     let (folder, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let node = 2;
     let shards = 1;
@@ -412,8 +412,6 @@ fn a_token_is_read_from_a_file_and_one_that_older_programs_lack_is_given_on_purp
     let shown = folder.path().to_str().unwrap();
     let sure = "--yes-all-nodes-run-this-program";
     let (code, text) = ctl(&["token", shown]);
-    assert!(code == 2 && text.contains("an older binary formed") && text.contains(sure), "{text}");
-    let (code, text) = ctl(&["token", shown, sure]);
     assert!(code == 2 && text.contains("8 characters or more"), "{text}");
     let file = files.path().join("token");
     let file = file.to_str().unwrap();

@@ -34,17 +34,12 @@ impl Drop for Reservation {
 #[derive(Debug)]
 pub(crate) struct Control {
     is_cancelled: AtomicBool,
-    are_tag_scores_refused: AtomicBool,
     can_spare: fn(usize) -> bool,
 }
 
 impl Default for Control {
     fn default() -> Control {
-        Control {
-            is_cancelled: false.into(),
-            are_tag_scores_refused: false.into(),
-            can_spare: |_| true,
-        }
+        Control { is_cancelled: false.into(), can_spare: |_| true }
     }
 }
 
@@ -60,15 +55,6 @@ impl Request {
     pub fn check_memory(&self, bytes: usize) -> Result<()> {
         let has_room = (self.control.can_spare)(bytes.max(HEADROOM_BYTES));
         if has_room { Ok(()) } else { Err(NO_MEMORY.into()) }
-    }
-
-    /// Tells the client's core that the leader of some shard is too old to score tags.
-    pub fn refuse_tag_scores(&self) {
-        self.control.are_tag_scores_refused.store(true, Ordering::Relaxed);
-    }
-
-    pub fn are_tag_scores_refused(&self) -> bool {
-        self.control.are_tag_scores_refused.load(Ordering::Relaxed)
     }
 
     /// Stops a merge that runs on another thread.

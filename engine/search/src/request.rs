@@ -39,8 +39,6 @@ pub struct Request {
     pub profile: Option<Profile>,
     pub spelling: Spelling,
     pub(crate) default_dialect: u8,
-    /// An option was given that cluster version 8 lacks.
-    pub(crate) has_new_option: bool,
     /// The column to sort by, and whether the order is descending.
     pub sort: Option<(usize, bool)>,
     pub offset: usize,
@@ -114,9 +112,6 @@ pub(crate) enum Origin {
     Explanation,
 }
 
-const VERSION_9_OPTIONS: [&str; 6] =
-    ["HIGHLIGHT", "SUMMARIZE", "EXPLAINSCORE", "EXPANDER", "PAYLOAD", "BM25STD_TANH_FACTOR"];
-
 /// Options that can be resolved only after the query.
 type Deferred<'a> = Vec<(String, Words<'a>)>;
 
@@ -127,7 +122,7 @@ impl Request {
             Schema::parse(b"", &[b"SCHEMA", b"labels", b"TAG"]).expect("it is valid").into()
         });
         let request = Request::new(SCHEMA.clone(), Command::Labels);
-        Request { labels: Some((db, Box::new(payload))), has_new_option: true, ..request }
+        Request { labels: Some((db, Box::new(payload))), ..request }
     }
 
     /// The payload of [`Request::for_labels`].
@@ -151,7 +146,6 @@ impl Request {
             highlighting: Highlighting::default(),
             profile: None,
             spelling: Spelling::default(),
-            has_new_option: false,
             default_dialect: 1,
             sort: None,
             offset: 0,
@@ -215,26 +209,9 @@ impl Request {
         db.unwrap_or(self.schema.id ^ reading)
     }
 
-    /// Whether the reply depends on the scores of tags, which nodes before cluster version 10 lack.
-    pub fn scores_tags(&self) -> bool {
+    /// Whether the reply depends on the scores of tags.
+    fn scores_tags(&self) -> bool {
         self.query.has_scored_tags && self.uses_scores()
-    }
-
-    /// Reads the query as those nodes do.
-    pub fn ignore_tag_scores(&mut self) {
-        self.query.has_scored_tags = false;
-    }
-
-    /// The least cluster version whose nodes can all parse the request.
-    pub fn cluster_version(&self) -> u16 {
-        let mut parts = self.hybrid.iter().flat_map(|it| &it.queries).chain([self]);
-        let is_new = self.has_new_option
-            || self.default_dialect != 1
-            || self.profile.is_some()
-            || self.command == Command::SpellCheck
-            || matches!(self.scorer, Scorer::Bm25ByBest | Scorer::Bm25Tanh | Scorer::Hamming)
-            || parts.any(|it| !it.query.nested_ranges.is_empty());
-        if is_new { 9 } else { 8 }
     }
 
     /// Whether the reply includes the time that the query took.
@@ -351,7 +328,6 @@ impl Request {
         };
         while let Some((option, given)) = words.keyword() {
             let before = words.clone();
-            self.has_new_option |= VERSION_9_OPTIONS.contains(&option.as_str());
             if self.parse_common_option(&option, &mut words, &mut options)? {
                 continue;
             }
@@ -410,7 +386,7 @@ impl Request {
         if first.is_err() && !second.as_ref().is_ok_and(has_vector) {
             return first;
         }
-        // Nodes of earlier releases use dialect 1. They must refuse a query whose meaning differs.
+        // A node with another default dialect must refuse a query whose meaning differs.
         let plan = |it: &Query| format!("{:?}{:?}{:?}", it.root, it.terms, it.tags);
         if first.as_ref().map(plan) != second.as_ref().map(plan) {
             self.default_dialect = 2;

@@ -148,7 +148,7 @@ impl<'a> Row<'a> {
 }
 
 pub(crate) fn keep_best(rows: &mut Vec<Row<'_>>, request: &Request) {
-    // A pipeline applies its limit itself: a node of an earlier release ranks its rows otherwise.
+    // A pipeline applies its limit itself.
     let wanted = request.wanted().filter(|_| request.pipeline.wanted.is_none());
     if let Some(wanted) = wanted.filter(|wanted| *wanted < rows.len()) {
         rows.select_nth_unstable_by_key(wanted, |row| (row.rank, row.key));

@@ -10,10 +10,6 @@ use crate::tokens::{LANGUAGES, Language, STOPWORDS, Token, lowercase};
 use crate::vector::VectorField;
 use crate::words::{Words, bad, quote};
 
-/// The limits of cluster version 8, whose nodes must be able to parse a definition.
-const VERSION_8_FIELDS_MAX: usize = 128;
-const VERSION_8_BYTES_MAX: usize = 64 << 10;
-
 #[derive(Debug)]
 pub struct Schema {
     pub name: Vec<u8>,
@@ -37,8 +33,6 @@ pub struct Schema {
     positions: BTreeMap<String, usize>,
     /// The position and weight of each TEXT field, by its number among them.
     pub(crate) text_fields: Vec<(usize, f32)>,
-    /// The least cluster version whose nodes can all parse the definition.
-    pub cluster_version: u16,
     /// From TEMPORARY: the index and its documents are deleted after this time without use.
     pub idle_ms: Option<i64>,
     /// From SKIPINITIALSCAN: some indexed keys may be older than the index, and must outlive it.
@@ -132,7 +126,6 @@ impl Schema {
             fields: Vec::new(),
             positions: BTreeMap::new(),
             text_fields: Vec::new(),
-            cluster_version: if bytes > VERSION_8_BYTES_MAX { 9 } else { 8 },
             idle_ms: None,
             spares_documents: false,
         };
@@ -148,7 +141,6 @@ impl Schema {
             let mut ahead = args.clone();
             if !schema.fields.is_empty() && ahead.accept("SCHEMA") && ahead.accept("ADD") {
                 args = ahead;
-                schema.cluster_version = 10;
             }
             schema.add_field(Field::parse(&mut args, schema.key_type)?)?;
         }
@@ -223,9 +215,7 @@ impl Schema {
             field.text_number = Some(self.text_fields.len() as u8);
             self.text_fields.push((at, weight));
         }
-        if at >= VERSION_8_FIELDS_MAX || matches!(field.kind, FieldKind::GeoShape { .. }) {
-            self.cluster_version = self.cluster_version.max(9);
-        }
+
         self.fields.push(field);
         Ok(())
     }
@@ -271,15 +261,11 @@ impl Schema {
             "INDEXALL" => args.choice(&option, &[("ENABLE", ()), ("DISABLE", ())])?,
             "ASYNC" => {}
             // Existing keys are indexed anyway, as Redis does at its next start (ADR 87).
-            "SKIPINITIALSCAN" => {
-                self.spares_documents = true;
-                self.cluster_version = 9;
-            }
+            "SKIPINITIALSCAN" => self.spares_documents = true,
             "TEMPORARY" => {
                 // As in Redis, -1 means no limit.
                 let seconds = args.number_in(&option, -1, i64::from(u32::MAX))?;
                 self.idle_ms = (seconds >= 0).then_some(seconds * 1000);
-                self.cluster_version = 9;
             }
             _ => return Err(format!("Unknown argument `{given}`")),
         }

@@ -39,8 +39,7 @@ pub fn restore(call: &mut Call<'_, '_>) -> CommandResult {
         }
     };
     call.bound.admit(args.at(3).len() / crate::limits::ELEMENT_BYTES_USUAL)?;
-    let mut value = read_payload(call, args.at(3))?;
-    crate::keyspace::series::editing::fit_version(&mut call.space, key, &mut value);
+    let value = read_payload(call, args.at(3))?;
     call.space.check_room_for(key, value.view())?;
     call.space.put(key, value, expires_at_ms);
     if let Some(usage) = usage {

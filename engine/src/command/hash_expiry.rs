@@ -194,7 +194,6 @@ impl Action {
                 space.update_expiring(key, |hash| fields.iter().all(|it| hash.persist(it)))?;
             }
             Action::Expire(at_ms) => {
-                space.check_version(key)?;
                 assert!(space.expire_fields(key, fields, at_ms), "the fields were just seen");
             }
             Action::Delete => {
@@ -219,9 +218,6 @@ pub fn hsetex(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.flag(is_met);
     if !is_met {
         return Ok(());
-    }
-    if let Some(Action::Expire(_)) = action {
-        space.check_version(key)?;
     }
     // A field may be logged in three effects, but the argument size limit allows for two.
     space.check_room(key, pairs.span_bytes() + key.len())?;

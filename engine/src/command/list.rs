@@ -208,9 +208,8 @@ pub fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
     };
     indexes.sort_unstable();
     call.bound.admit(indexes.len())?;
-    let is_compact_allowed = indexes.len() > 1 && call.space.allows_compact_removal(key);
     let removed = call.space.update(key, Missing::Skip, |list: &mut ListUpdate<'_>| {
-        list.remove_matches(&indexes, element, is_compact_allowed)
+        list.remove_matches(&indexes, element)
     })?;
     removed.transpose()?;
     call.reply.count(indexes.len());

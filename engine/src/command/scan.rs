@@ -159,7 +159,7 @@ pub(super) fn decode_cursor(cursor: u64, shard_count: usize) -> (usize, u64) {
 }
 
 pub(super) fn encode_cursor(shards: &Shards, (shard, position): (usize, u64)) -> u64 {
-    match shards.has_slot_cursors && (shard, position) != (0, 0) && position < 1 << 33 {
+    match (shard, position) != (0, 0) && position < 1 << 33 {
         true => {
             SLOT_CURSORS | u64::from(first_slot_of(shard, shards.count())) << 31 | position >> 2
         }

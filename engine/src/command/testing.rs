@@ -222,11 +222,6 @@ impl Fixture {
         self.check_effects().expect("expiry obeys the law of effects");
     }
 
-    /// Makes the key's shard behave as if older server versions had to read its log.
-    pub fn await_version(&mut self, key: &[u8]) {
-        self.shards.of_key(key).0.cluster_version = 1;
-    }
-
     /// Verifies replay. Returns whether there were effects.
     fn check_effects(&mut self) -> Result<bool, String> {
         self.entries.clear();

@@ -30,16 +30,15 @@ fn pop(
     side: Side,
     count: usize,
 ) -> Result<Option<Popped>, CommandError> {
-    let is_compact_allowed = count > 1 && call.space.allows_compact_removal(key);
     let popped = call.space.update(key, Missing::Skip, |zset: &mut ZSetUpdate<'_>| {
         if count > 1 {
             call.bound.admit(count.min(zset.len()))?;
         }
         let popped = peek(zset, side, count);
         let bytes = popped.iter().map(|(member, _)| member.len() + EFFECT_BYTES).sum();
-        if !zset.lists_removal(bytes, is_compact_allowed)? {
+        if !zset.lists_removal(bytes) {
             let start = if matches!(side, Side::Min) { 0 } else { zset.len() - popped.len() };
-            return zset.remove_ranks(start..start + popped.len(), true).map(|()| popped);
+            return zset.remove_ranks(start..start + popped.len()).map(|()| popped);
         }
         for (member, _) in &popped {
             zset.remove(member);

@@ -245,12 +245,11 @@ pub(crate) fn zremrangebylex(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn remove(call: &mut Call<'_, '_>, by: By) -> CommandResult {
     let wanted = parse_wanted(by, call.args.at(2), call.args.at(3))?;
-    let is_compact_allowed = call.space.allows_compact_removal(call.args.at(1));
     let removed =
         call.space.update(call.args.at(1), Missing::Skip, |zset: &mut ZSetUpdate<'_>| {
             let ranks = wanted.ranks(zset, false);
             call.bound.admit(ranks.len())?;
-            zset.remove_ranks(ranks.clone(), is_compact_allowed).map(|()| ranks.len())
+            zset.remove_ranks(ranks.clone()).map(|()| ranks.len())
         })?;
     call.reply.count(removed.transpose()?.unwrap_or(0));
     Ok(())

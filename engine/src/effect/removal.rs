@@ -9,9 +9,6 @@ use crate::codec::{Reader, put_varint};
 
 pub(crate) const ID: u8 = 0;
 
-/// The cluster version from which all nodes can apply a removal.
-pub(crate) const VERSION: u16 = 11;
-
 /// Smaller removals list each element if the entry has room, which tells a change feed more.
 pub(crate) const LISTED_BYTES_MAX: usize = 16 << 20;
 

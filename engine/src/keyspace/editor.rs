@@ -99,9 +99,6 @@ impl Space<'_> {
         missing: Missing,
         change: impl FnOnce(&mut Editor<'_, '_>) -> Result<R, CommandError>,
     ) -> Result<Option<R>, CommandError> {
-        if missing == Missing::Create {
-            self.require_version(key, kind.cluster_version)?;
-        }
         self.open_editor(key, kind, missing, change)
     }
 

@@ -13,7 +13,6 @@ use super::shard::Shard;
 use crate::classes::Classes;
 use crate::effect::Kind;
 use crate::slot::{first_slot_of, shard_of_slot, tag_of_slot};
-use crate::types::value::STREAMS_VERSION;
 use crate::value::limits::EncodingLimits;
 use crate::value::stream::{Edit, Id, Stream, Word, Words, pack};
 
@@ -153,9 +152,7 @@ impl Shard {
         let is_wanted = self.streamed_classes().is_some_and(|classes| classes.has(class))
             && ![PREFIX, TOOL_PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()));
         if let Some(stream) = self.event_stream.take_if(|_| is_wanted) {
-            if self.cluster_version < STREAMS_VERSION
-                || self.append_event(&stream, db, [name.as_bytes(), key], now_ms).is_none()
-            {
+            if self.append_event(&stream, db, [name.as_bytes(), key], now_ms).is_none() {
                 self.event_counts.lost += 1;
             }
             self.event_stream = Some(stream);

@@ -6,10 +6,9 @@ use super::shard::Shard;
 use super::space::Space;
 use super::undo_log::PriorState;
 use crate::effect::{EFFECT_BYTES, Kind};
-use crate::error::{CommandError, CommandResult, version_not_raised};
+use crate::error::{CommandError, CommandResult};
 use crate::image;
 use crate::limits::EMBEDDED_STRING_BYTES_MAX;
-use crate::types::value::STREAMS_VERSION;
 
 impl Space<'_> {
     /// Deletes a key. Returns whether it was there.
@@ -68,27 +67,8 @@ impl Space<'_> {
         self.settings.entry.check_copied(shard.effects.len(), key.len() + bytes + 2 * EFFECT_BYTES)
     }
 
-    /// Fails if the cluster version does not yet allow streams and hash field TTLs.
-    pub fn check_version(&mut self, key: &[u8]) -> CommandResult {
-        self.require_version(key, STREAMS_VERSION)
-    }
-
-    /// Whether the cluster version allows one effect for many removed elements of this key.
-    pub(crate) fn allows_compact_removal(&mut self, key: &[u8]) -> bool {
-        let shard = self.shards.of_key(key).0;
-        crate::effect::removal::VERSION <= shard.cluster_version
-    }
-
-    /// Fails if the key's shard has a lower cluster version.
-    pub(crate) fn require_version(&mut self, key: &[u8], version: u16) -> CommandResult {
-        let allows = |shard: &Shard| version <= shard.cluster_version;
-        let is_allowed = version <= 1 || allows(self.shards.of_key(key).0);
-        if is_allowed { Ok(()) } else { Err(version_not_raised(version)) }
-    }
-
-    /// As [`Space::check_room`] for a whole value, with [`Space::require_version`] for its type.
+    /// As [`Space::check_room`] for a whole value.
     pub(crate) fn check_room_for(&mut self, key: &[u8], value: ValueRef<'_>) -> CommandResult {
-        self.require_version(key, value.cluster_version())?;
         let small_bytes = self.settings.entry.copied_bytes_max / 2;
         // The quick estimate is many times too high, so a refusal needs the measured size.
         self.check_room(key, image::bytes_max(value, small_bytes))
@@ -112,8 +92,6 @@ impl Space<'_> {
         let (shard, hash) = self.shard_of(from);
         let value = shard.table(db).get(hash, from).map(Entry::try_value).transpose()?;
         let bytes = value.map_or(0, |value| image::bytes_max(value, small_bytes));
-        let version = value.map_or(1, ValueRef::cluster_version);
-        self.require_version(key, version)?;
         self.check_room(key, bytes)
     }
 

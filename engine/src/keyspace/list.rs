@@ -103,13 +103,9 @@ impl Update<'_, List> {
 
     /// Removes the elements at these ascending indexes. They are all that equal `element` from the
     /// first index to the last.
-    pub(crate) fn remove_matches(
-        &mut self,
-        indexes: &[usize],
-        element: &[u8],
-        is_compact_allowed: bool,
-    ) -> CommandResult {
-        if self.lists_removal(indexes.len() * EFFECT_BYTES, is_compact_allowed)? {
+    pub(crate) fn remove_matches(&mut self, indexes: &[usize], element: &[u8]) -> CommandResult {
+        if indexes.len() == 1 || self.lists_removal(indexes.len() * EFFECT_BYTES) {
+            self.check_room(indexes.len() * EFFECT_BYTES)?;
             indexes.iter().rev().for_each(|at| _ = self.remove_range(*at, 1));
         } else if let Some((last, others)) = indexes.split_last() {
             self.check_room(element.len() + 2 * EFFECT_BYTES)?;

@@ -59,7 +59,7 @@ pub struct Shard {
     pub stats: ShardStats,
     /// The number of the last [`super::Shards::reset_stats`] that reached this shard.
     pub(super) stats_epoch: u64,
-    /// Types that need a higher version are refused, since some nodes could not read them.
+    /// The cluster's version. Records that need a higher one are not written.
     pub cluster_version: u16,
     /// Randomness for LFU counters.
     pub(super) rng: Rng,

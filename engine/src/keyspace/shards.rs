@@ -40,8 +40,6 @@ pub struct Shards {
     pub hidden: Vec<bool>,
     /// Set while leaders are spread.
     pub lead_history: Option<Arc<super::LeadHistory>>,
-    /// SCAN returns cursors that survive a split. Nodes before cluster version 9 misread them.
-    pub has_slot_cursors: bool,
     /// False only if no held shard has a cold value.
     pub may_have_cold_values: bool,
     /// Counts the calls of [`Shards::reset_stats`].
@@ -86,7 +84,6 @@ impl Shards {
             received,
             hidden,
             lead_history: None,
-            has_slot_cursors: false,
             may_have_cold_values: false,
             stats_epoch: 0,
             for_arrivals: None,

@@ -93,16 +93,9 @@ impl<V> Update<'_, V> {
     }
 
     /// Whether a removal lists each element in the log, which takes `bytes`. Otherwise it is logged
-    /// as one effect. Fails if neither is possible.
-    pub(crate) fn lists_removal(
-        &self,
-        bytes: usize,
-        is_compact_allowed: bool,
-    ) -> Result<bool, CommandError> {
-        match is_compact_allowed {
-            true => Ok(bytes <= removal::LISTED_BYTES_MAX && self.has_room(bytes)),
-            false => self.check_room(bytes).map(|()| true),
-        }
+    /// as one effect.
+    pub(crate) fn lists_removal(&self, bytes: usize) -> bool {
+        bytes <= removal::LISTED_BYTES_MAX && self.has_room(bytes)
     }
 
     /// Saves a part for undo. Call before changing it.

@@ -60,22 +60,17 @@ impl Update<'_, ZSet> {
     }
 
     /// Removes the members of these ranks, which must exist.
-    pub(crate) fn remove_ranks(
-        &mut self,
-        ranks: Range<usize>,
-        is_compact_allowed: bool,
-    ) -> CommandResult {
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>) -> CommandResult {
         // Counting may stop once the members are too long to be listed.
-        let bytes_max = if is_compact_allowed { LISTED_BYTES_MAX } else { usize::MAX };
         let (mut members, mut bytes) = (Vec::new(), 0);
         for (member, _) in self.value.range(ranks.clone()) {
             members.push(member.to_vec());
             bytes += member.len() + EFFECT_BYTES;
-            if bytes > bytes_max {
+            if bytes > LISTED_BYTES_MAX {
                 break;
             }
         }
-        if self.lists_removal(bytes, is_compact_allowed)? {
+        if self.lists_removal(bytes) {
             members.iter().for_each(|member| _ = self.remove(member));
         } else if let Some(first) = members.first() {
             self.check_room(first.len() + 2 * EFFECT_BYTES)?;

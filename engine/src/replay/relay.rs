@@ -3,7 +3,7 @@
 
 use super::apply::{ApplyError, apply};
 use crate::checkpoint::record::Head;
-use crate::effect::decode::{Change, Decoder, Effect};
+use crate::effect::decode::{Change, Decoder};
 use crate::effect::{EffectLog, Kind, removal};
 use crate::image;
 use crate::keyspace::notices::Notice;
@@ -11,7 +11,7 @@ use crate::keyspace::{Shard, Shards, ValueRef};
 use crate::limits::DATABASE_COUNT;
 use crate::settings::Settings;
 use crate::system::Section;
-use crate::types::{self, ValueType, series};
+use crate::types::{self, ValueType};
 use crate::value::Stream;
 
 /// The system keyspace section for a shard's position in the followed archive. Unlike other system
@@ -49,24 +49,18 @@ pub fn relay(
     Ok(())
 }
 
-/// The least cluster version whose nodes can all apply a payload, or `u16::MAX` if this binary
-/// cannot. It ignores the formats before version 8, which every standby has.
-pub fn required_version(payload: &[u8]) -> u16 {
-    let required = |effect: Effect<'_>| match effect.change {
-        Change::Extension { id: removal::ID, .. } => removal::VERSION,
-        Change::Extension { id, edit } if id == series::TYPE.id => series::required_version(edit),
-        Change::Put { image: [image::EXTENSION, id, edits @ ..], .. } if *id == series::TYPE.id => {
-            series::image_version(edits)
-        }
+/// Whether this binary knows all types and index definitions in a payload.
+pub fn is_readable(payload: &[u8]) -> bool {
+    Decoder::new(payload).flatten().all(|effect| match effect.change {
+        Change::Extension { id: removal::ID, .. } => true,
         Change::Extension { id, .. } | Change::Put { image: &[image::EXTENSION, id, ..], .. } => {
-            ValueType::by_id(id).map_or(u16::MAX, |kind| kind.cluster_version)
+            ValueType::by_id(id).is_some()
         }
         Change::System(Some(record)) if effect.db == Section::Indexes as u16 => {
-            crate::search::record_version(effect.key, record)
+            crate::search::is_readable_record(effect.key, record)
         }
-        _ => 1,
-    };
-    Decoder::new(payload).flatten().map(required).max().unwrap_or(1)
+        _ => true,
+    })
 }
 
 /// Queues invalidations for client-side caches.

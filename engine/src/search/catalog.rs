@@ -9,9 +9,8 @@ use search::schema::{KeyType, Schema};
 use smallvec::SmallVec;
 
 use super::lexicon::{self, DICTIONARY, GROUPS_BY_WORD, PairSet, WORDS_BY_GROUP};
-use super::{CLUSTER_VERSION, LEXICON_VERSION};
 use crate::args::Args;
-use crate::error::{CommandError, version_not_raised};
+use crate::error::CommandError;
 use crate::keyspace::Shard;
 use crate::reply::Reply;
 use crate::system::{Bytes, Edit, Records, Section, Table};
@@ -193,11 +192,6 @@ pub fn definition_edits(
     command: &str,
     args: Args<'_>,
 ) -> Result<Vec<Edit>, CommandError> {
-    let require = |version| match first.cluster_version < version {
-        true => Err(version_not_raised(version)),
-        false => Ok(()),
-    };
-    require(if is_lexicon_edit(command) { LEXICON_VERSION } else { CLUSTER_VERSION })?;
     let table = first.system.records().table(Section::Indexes);
     let words = args.iter_from(2).collect::<Vec<_>>();
     let edits = match db {
@@ -208,21 +202,15 @@ pub fn definition_edits(
         _ if command == "ft.create" => Err("Cannot create index on db != 0".into()),
         _ => Err(UNKNOWN_TO_DROP.into()),
     };
-    let edits = edits.map_err(CommandError::from_text)?;
-    for (name, record) in &edits {
-        record.iter().try_for_each(|record| require(record_version(name, record)))?;
-    }
-    Ok(edits)
+    edits.map_err(CommandError::from_text)
 }
 
-/// The least cluster version whose nodes can all read a record, or `u16::MAX` if this one cannot.
-pub(crate) fn record_version(name: &[u8], record: &[u8]) -> u16 {
+/// Whether this binary can read a record, which a newer one may have written.
+pub(crate) fn is_readable_record(name: &[u8], record: &[u8]) -> bool {
     match name {
-        [INDEX, name @ ..] => Schema::parse(name, &Schema::arguments_of(record))
-            .map_or(u16::MAX, |schema| schema.cluster_version),
-        [ALIAS, ..] => CLUSTER_VERSION,
-        [DICTIONARY | GROUPS_BY_WORD | WORDS_BY_GROUP, ..] => LEXICON_VERSION,
-        _ => u16::MAX,
+        [INDEX, name @ ..] => Schema::parse(name, &Schema::arguments_of(record)).is_ok(),
+        [ALIAS | DICTIONARY | GROUPS_BY_WORD | WORDS_BY_GROUP, ..] => true,
+        _ => false,
     }
 }
 
@@ -240,11 +228,6 @@ fn no_such_index(name: &[u8]) -> CommandError {
     let name = String::from_utf8_lossy(&name[..name.len().min(256)]).replace(char::is_control, " ");
     let is_code = name.trim_start_matches(|it: char| it.is_ascii_uppercase()).starts_with(' ');
     CommandError::from_text(format!("{}{name}: no such index", if is_code { "ERR " } else { "" }))
-}
-
-/// Whether a command edits synonyms or a dictionary, with work for each of its words.
-fn is_lexicon_edit(command: &str) -> bool {
-    is_dictionary_edit(command) || command == "ft.synupdate"
 }
 
 fn is_dictionary_edit(command: &str) -> bool {

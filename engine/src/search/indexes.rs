@@ -21,9 +21,9 @@ use search::scan::{Cutoff, Scan, View};
 use search::schema::Schema;
 use smallvec::SmallVec;
 
+use super::Catalog;
 use super::catalog::Prefixes;
 use super::documents::Keys;
-use super::{Catalog, LEXICON_VERSION};
 use crate::keyspace::key_table::Children;
 use crate::keyspace::shard::Database;
 use crate::keyspace::{Entry, Shard};
@@ -499,9 +499,7 @@ impl ShardQuery {
             }
             let scan = self.scan.get_or_insert_with(|| {
                 let mut scan = Box::new(Scan::new(view, statistics, shard_count, now_ms));
-                if shard.cluster_version >= LEXICON_VERSION {
-                    scan.run_first_steps(request);
-                }
+                scan.run_first_steps(request);
                 scan
             });
             let Some(result) = scan.run(view, cutoff, budget)? else { return Ok(None) };

@@ -17,7 +17,7 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use catalog::record_version;
+pub(crate) use catalog::is_readable_record;
 pub use catalog::{Catalog, definition_edits, write_edit_reply};
 pub(crate) use documents::is_document;
 pub(crate) use indexes::Indexes;
@@ -25,9 +25,3 @@ pub use indexes::{BACKFILL_OOM, ShardQuery};
 pub use info::cursor_counts;
 pub use replies::{Cursor, write_result};
 pub use temporary::IdleTimers;
-
-/// The cluster version that added index definitions.
-const CLUSTER_VERSION: u16 = 8;
-
-/// The cluster version that added synonyms and dictionaries, and lets shards reduce their rows.
-const LEXICON_VERSION: u16 = 9;

@@ -11,7 +11,7 @@ use crate::command::table::find_command;
 use crate::command::testing::Fixture;
 use crate::effect::EffectLog;
 use crate::keyspace::Space;
-use crate::replay::relay::required_version;
+use crate::replay::relay::is_readable;
 use crate::reply::{Protocol, Reply};
 use crate::system::Section;
 
@@ -270,52 +270,26 @@ fn scores_are_explained_and_clauses_profiled() {
 }
 
 #[test]
-fn newer_features_wait_for_cluster_version_9() {
-    let wide: String = (0..129).map(|n| format!(" n{n} NUMERIC")).collect();
-    let mut fixture = prose();
-    for version in [8, 9] {
-        fixture.shards_mut().get_mut(0).unwrap().cluster_version = version;
-        for line in [
-            "FT.CREATE j SCHEMA s GEOSHAPE",
-            "FT.CREATE l TEMPORARY 9 SCHEMA t TEXT",
-            "FT.CREATE k SKIPINITIALSCAN SCHEMA t TEXT",
-            &format!("FT.ALTER i SCHEMA ADD{wide}"),
-            "FT.SYNUPDATE i g a b",
-            "FT.DICTADD d a",
-        ] {
-            assert_eq!(fixture.run_flat(line).contains("needs version 9"), version == 8, "{line}");
-        }
-        assert_eq!(fixture.run_flat(&format!("FT.CREATE old{version} SCHEMA t TEXT")), "+OK");
-    }
-    let schema = fixture.settings.catalog.find(b"i").unwrap();
-    for (query, version) in [("a SCORER TFIDF", 8), ("a SCORER HAMMING", 9), ("a HIGHLIGHT", 9)] {
-        let words = Vec::from_iter(query.split(' ').map(str::as_bytes));
-        let request = Request::parse(schema.clone(), Command::Search, &words).unwrap();
-        assert_eq!(request.cluster_version(), version, "{query}");
-    }
-}
-
-#[test]
-fn effects_tell_the_cluster_version_that_they_need() {
+fn a_standby_can_read_known_effects_and_no_newer_record() {
     let mut fixture = Fixture::new(1);
-    for (line, version) in [
-        ("HSET k t a", 1),
-        ("JSON.SET j $ 1", 8),
-        ("FT.CREATE i SCHEMA t TEXT", 8),
-        ("FT.ALIASADD a i", 8),
-        ("FT.ALTER i SCHEMA ADD s GEOSHAPE", 9),
-        ("FT.ALTER i SCHEMA ADD sortable GEOSHAPE", 10),
-        ("FT.SYNUPDATE i g a b", 9),
-        ("FT.DICTADD d a", 9),
-        ("FT.SUGADD s a 1", 9),
-        ("COPY s copy", 9),
-        ("FLUSHALL", 1),
+    for line in [
+        "HSET k t a",
+        "JSON.SET j $ 1",
+        "FT.CREATE i SCHEMA t TEXT",
+        "FT.ALIASADD a i",
+        "FT.ALTER i SCHEMA ADD s GEOSHAPE",
+        "FT.ALTER i SCHEMA ADD sortable GEOSHAPE",
+        "FT.SYNUPDATE i g a b",
+        "FT.DICTADD d a",
+        "FT.SUGADD s a 1",
+        "COPY s copy",
+        "FLUSHALL",
     ] {
-        assert_eq!(required_version(&fixture.entries_of(line)[0].1), version, "{line}");
+        assert!(is_readable(&fixture.entries_of(line)[0].1), "{line}");
     }
     let mut newer = EffectLog::default();
     newer.edit_system(Section::Indexes, b"?", Some(b""));
-    assert_eq!(required_version(&newer.payload()), u16::MAX);
+    assert!(!is_readable(&newer.payload()));
 }
 
 #[test]

@@ -25,20 +25,11 @@ pub const SYSTEM_SHARD: u16 = 0;
 /// A name with its new value, or `None` to remove it.
 pub type Edit = (Bytes, Option<Bytes>);
 
-const AWAITS_VERSION: CommandError = CommandError::new(
-    "ERR Users and functions need version 4 of the cluster. Upgrade all nodes, then run \
-     quoring-ctl raise-version",
-);
-
 #[derive(Clone, Default)]
 pub struct System {
     pub(crate) records: Records,
     /// For each unreleased (not yet final) log entry with edits, its index and the prior records.
     unreleased: VecDeque<(u64, Records)>,
-    /// Set by the server while older versions may have to read this shard.
-    pub awaits_version: bool,
-    /// The same for users with a rule `login=`.
-    pub awaits_login_rules: bool,
 }
 
 impl System {
@@ -70,9 +61,7 @@ impl Shard {
         if edits.is_empty() {
             return Ok(());
         }
-        if self.system.awaits_version {
-            return Err(AWAITS_VERSION);
-        }
+
         let sizes =
             edits.iter().map(|(name, value)| name.len() + value.as_deref().map_or(0, <[u8]>::len));
         check_bound("bytes each", sizes.clone().max().unwrap_or(0), SYSTEM_RECORD_BYTES_MAX)?;

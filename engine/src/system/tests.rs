@@ -52,9 +52,6 @@ fn records_are_released_with_their_entries() {
 fn refused_and_undone_edits_leave_nothing() {
     let mut shard = new_shard();
     assert!(edit(&mut shard, "a", Some(&vec![0; SYSTEM_RECORD_BYTES_MAX])).is_err());
-    shard.system.awaits_version = true;
-    assert_eq!(edit(&mut shard, "a", Some(b"v")), Err(AWAITS_VERSION));
-    shard.system.awaits_version = false;
     shard.begin_undo_log(0);
     edit(&mut shard, "a", Some(b"v")).unwrap();
     let mut shards = in_hand(shard);

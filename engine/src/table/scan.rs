@@ -16,15 +16,13 @@ const SCAN_STEP: u64 = 1 << 16;
 pub(crate) const STOP_STEP: u64 = 2 * SCAN_STEP;
 
 /// The short form of a cursor is odd and below 2^33, which leaves room for the number of a shard.
-/// Older releases take it for an earlier position, so they repeat entries and miss none.
 fn shorten_cursor(cursor: u64) -> u64 {
     if cursor == CURSOR_END { 0 } else { cursor / SCAN_STEP * 2 + 1 }
 }
 
-/// Also accepts the full cursors of older releases, which are even or large.
+/// A client may send any number, which then stands for some position.
 pub(super) fn expand_cursor(cursor: u64) -> u64 {
-    let is_short = cursor % 2 == 1 && cursor / 2 < CURSOR_END / SCAN_STEP;
-    if is_short { cursor / 2 * SCAN_STEP } else { cursor % CURSOR_END }
+    cursor / 2 % (CURSOR_END / SCAN_STEP) * SCAN_STEP
 }
 
 /// Home chunks scanned per requested entry (plus one), so that a sparse table cannot stall a scan.

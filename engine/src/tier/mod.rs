@@ -51,9 +51,6 @@ pub const COLD: &str = "ERR the value is on disk, and cannot be loaded now";
 pub const UNREADABLE: &str =
     "IOERR the value cannot be read from disk. The server's log has the cause";
 
-/// The cluster version from which checkpoints may refer to value files.
-pub(crate) const REFERENCES_VERSION: u16 = 9;
-
 /// Enough for the files of a shard's first 64 GiB.
 const SPARE_DESCRIPTORS_PER_SHARD: usize = 256;
 

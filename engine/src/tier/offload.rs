@@ -313,7 +313,6 @@ impl Shard {
             return true;
         };
         *flush = match *flush {
-            Flush::Idle if self.cluster_version < super::REFERENCES_VERSION => Flush::Idle,
             Flush::Idle => Flush::Sweeping(Cursor::default()),
             Flush::AwaitingTicket(ticket) if ticket <= *finished_ticket => Flush::Idle,
             unfinished => unfinished,

@@ -139,8 +139,7 @@ impl Shard {
 
     /// Whether the next checkpoint refers to value files.
     pub fn has_value_files(&self) -> bool {
-        self.cluster_version >= super::REFERENCES_VERSION
-            && self.tier.as_ref().is_some_and(|tier| !tier.files.is_empty())
+        self.tier.as_ref().is_some_and(|tier| !tier.files.is_empty())
     }
 
     /// Lets the shard write value files, if the settings ask for them.

@@ -50,8 +50,6 @@ pub struct ValueType {
     pub name: &'static str,
     /// The name and version in MODULE LIST.
     pub module: (&'static str, u32),
-    /// The least cluster version whose nodes can all read the type.
-    pub cluster_version: u16,
     /// The ACL category of all its commands.
     pub category: &'static str,
     /// The group of all its commands in the command table.

@@ -13,15 +13,14 @@ use crate::keyspace::{Shard, Shards, ValueRef};
 use crate::{image, rdb};
 
 const BUILT_IN: [Sample; 7] = [
-    Sample("string", 1, &["APPEND k #@@", "SETRANGE k # #"]),
-    Sample("list", 1, &["RPUSH k #@@ a", "LPOP k", "LSET k 0 #"]),
-    Sample("set", 1, &["SADD k #@@ #", "SREM k #"]),
-    Sample("hash", 1, &["HSET k # @@ a #", "HDEL k a"]),
-    Sample("zset", 1, &["ZADD k # #@@", "ZINCRBY k 1 a"]),
-    Sample("hash", 3, &["HSETEX k EX 9# FIELDS 2 # @@ a #", "HPERSIST k FIELDS 1 a"]),
+    Sample("string", &["APPEND k #@@", "SETRANGE k # #"]),
+    Sample("list", &["RPUSH k #@@ a", "LPOP k", "LSET k 0 #"]),
+    Sample("set", &["SADD k #@@ #", "SREM k #"]),
+    Sample("hash", &["HSET k # @@ a #", "HDEL k a"]),
+    Sample("zset", &["ZADD k # #@@", "ZINCRBY k 1 a"]),
+    Sample("hash", &["HSETEX k EX 9# FIELDS 2 # @@ a #", "HPERSIST k FIELDS 1 a"]),
     Sample(
         "stream",
-        3,
         &["XADD k #-1 f @@", "XGROUP CREATE k g 0", "XREADGROUP GROUP g c STREAMS k >"],
     ),
 ];
@@ -31,12 +30,12 @@ const SIZES: [usize; 2] = [1, 300];
 
 /// The name of a type, its cluster version, and its writes.
 #[derive(Clone, Copy, Debug)]
-struct Sample(&'static str, u16, &'static [&'static str]);
+struct Sample(&'static str, &'static [&'static str]);
 
 impl Sample {
     fn round(self, number: usize) -> Vec<String> {
         let fill = |it: &&str| it.replace('#', &number.to_string()).replace("@@", &"x".repeat(100));
-        self.2.iter().map(fill).collect()
+        self.1.iter().map(fill).collect()
     }
 
     fn run(self, fixture: &mut Fixture, number: usize) {
@@ -46,7 +45,7 @@ impl Sample {
 
 /// Calls `check` with a value of each type and size under `k`, and the number of the next round.
 fn for_each_value(check: impl Fn(&mut Fixture, Sample, usize)) {
-    let extensions = TYPES.iter().map(|kind| Sample(kind.name, kind.cluster_version, kind.samples));
+    let extensions = TYPES.iter().map(|kind| Sample(kind.name, kind.samples));
     for sample in BUILT_IN.into_iter().chain(extensions) {
         for rounds in SIZES {
             println!("{rounds} rounds of {sample:?}");
@@ -78,7 +77,7 @@ fn value(fixture: &Fixture) -> ValueRef<'_> {
 fn rows_are_distinct_and_their_samples_cover_every_write() {
     assert_eq!(TYPES.iter().map(|kind| kind.id).collect::<BTreeSet<_>>().len(), TYPES.len());
     for kind in TYPES {
-        let (mut fixture, sample) = (Fixture::new(1), Sample(kind.name, 0, kind.samples));
+        let (mut fixture, sample) = (Fixture::new(1), Sample(kind.name, kind.samples));
         let mut lines: Vec<_> = (0..9).flat_map(|number| sample.round(number)).collect();
         lines.retain(|line| fixture.logged_bytes(line) > 0);
         assert_eq!(kind.name.len(), 9);
@@ -145,25 +144,6 @@ fn copies_have_the_digest_of_the_original_and_are_independent() {
         fixture.check_flat(&[("TTL k", ":999"), ("DEL k", ":1")]);
         for key in ["restored", "x", "copy"] {
             assert_eq!(fixture.run(&format!("DEBUG DIGEST-VALUE {key}")), digest, "{key}");
-        }
-    });
-}
-
-#[test]
-fn no_command_creates_a_type_below_its_cluster_version() {
-    for_each_value(|fixture, sample @ Sample(_, version, _), next| {
-        assert_eq!(value(fixture).cluster_version(), version);
-        let payload = rdb::dump(value(fixture));
-        fixture.run("RENAME k x");
-        for allowed in (version - 1).max(1)..=version {
-            shard(fixture).cluster_version = allowed;
-            let restore = vec![&b"RESTORE"[..], b"k", b"0", &payload];
-            let first = sample.round(next).remove(0);
-            for command in [words(&first), restore, words("COPY x k"), words("RENAME x k")] {
-                let reply = String::from_utf8(fixture.run_words(&command)).unwrap();
-                assert_eq!(reply.contains(&format!("needs version {version}")), allowed < version);
-                assert_eq!(fixture.run_flat("DEL k") == ":0", allowed < version);
-            }
         }
     });
 }

@@ -52,19 +52,7 @@ macro_rules! collections {
 }
 pub(crate) use {collections, strings};
 
-/// The cluster version that added streams and hash field TTLs.
-pub(crate) const STREAMS_VERSION: u16 = 3;
-
 impl ValueRef<'_> {
-    /// The least cluster version whose nodes can all read the value.
-    pub fn cluster_version(self) -> u16 {
-        match self {
-            strings!() | collections!() => 1,
-            ValueRef::Stream(_) | ValueRef::ExpiringHash(_) => STREAMS_VERSION,
-            ValueRef::Extension(value) => value.kind().cluster_version,
-        }
-    }
-
     /// Whether the value may have a timer, or blocked readers that must notice its removal.
     #[inline(always)]
     pub(crate) fn has_dependents(self) -> bool {

@@ -6,7 +6,6 @@ use super::file::{
     PAGE_BYTES, Summary, decode_header, decode_summary,
 };
 use super::reader::Chain;
-use crate::version::Version;
 
 pub struct Rewriter {
     header: Box<[u8; PAGE_BYTES]>,
@@ -73,11 +72,6 @@ impl Rewriter {
         self.next_payload()
     }
 
-    /// Whether the new file may refer to value files. Valid once a payload has been returned.
-    pub fn allows_references(&self) -> bool {
-        self.summary.group.members.roster.version >= Version::VALUE_FILES
-    }
-
     /// Adds a block to the new file, in place of the one last returned.
     pub fn write_block(&mut self, payload: &[u8]) {
         self.encoder
@@ -106,7 +100,7 @@ impl Rewriter {
     fn begin_output(&mut self) {
         let identity = CheckpointIdentity { stamp: self.stamp, ..self.summary.identity };
         let group = Some(&self.summary.group).filter(|it| **it != GroupMetadata::default());
-        let contents = (&self.summary.contents[..], self.allows_references());
+        let contents = (&self.summary.contents[..], true);
         self.encoder = Some(Encoder::begin_with(&identity, group, contents, &mut self.output));
     }
 }

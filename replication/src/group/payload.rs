@@ -9,13 +9,12 @@
 //! | 4 | 8 | the shard's decided index when this entry was created, little-endian |
 //! | 12 | | payload, as in a record |
 //!
-//! From cluster version 2, an entry of effects has a short header, usually 3 bytes: the kind plus
-//! 64, then as minimal LEB128 varints the participant count and the distance back to the last
-//! decided entry. Version 1 binaries treat a short header as corruption.
+//! An entry of effects has a short header, usually 3 bytes: the kind plus 64, then as minimal
+//! LEB128 varints the participant count and the distance back to the last decided entry.
 //!
 //! The first entry of a leader's term is empty, as is its record's payload. Entries with the same
 //! index and term may differ between nodes in header form and decided index, which reflects each
-//! node's knowledge. Entries rebuilt at startup use long headers, which all versions can read.
+//! node's knowledge.
 //!
 //! Effects are logged changes to keys. An entry is decided once it is committed and the outcome of
 //! its cross-shard transaction, if any, is known. A void aborts earlier entries.
@@ -41,14 +40,13 @@ const SHORT_HEADER_BYTES_MAX: usize = 1 + 3 + 10;
 /// Added to the kind where the head is short.
 const SHORT_HEADER_FLAG: u8 = 64;
 
-/// Encodes an entry for `index`, with the shard's `decided` index, in the format of `version`.
+/// Encodes an entry for `index`, with the shard's `decided` index.
 pub fn encode_entry(
     transaction: Option<&Transaction>,
     (index, decided): (Index, Index),
     effects: &[u8],
-    version: Version,
 ) -> Bytes {
-    encode_parts(transaction, (index, decided), [effects].into_iter(), version)
+    encode_parts(transaction, (index, decided), [effects].into_iter())
 }
 
 /// As [`encode_entry`] for effects in several parts.
@@ -56,13 +54,12 @@ pub fn encode_parts<'a>(
     transaction: Option<&Transaction>,
     (index, decided): (Index, Index),
     effects: impl Iterator<Item = &'a [u8]> + Clone,
-    version: Version,
 ) -> Bytes {
     let effect_bytes: usize = effects.clone().map(<[u8]>::len).sum();
     let participants = transaction.map_or(0, |transaction| transaction.participants.len());
     let transaction_bytes = Transaction::encoded_bytes(participants);
     let mut bytes = Vec::with_capacity(SHORT_HEADER_BYTES_MAX + transaction_bytes + effect_bytes);
-    match index.0.checked_sub(decided.0).filter(|_| version >= Version::SHORT_HEADS) {
+    match index.0.checked_sub(decided.0) {
         Some(distance) => {
             bytes.push(RecordKind::Entry as u8 + SHORT_HEADER_FLAG);
             put_varint(participants as u64, &mut bytes);
@@ -83,9 +80,8 @@ pub fn encode_in_place(
     transaction: Option<&Transaction>,
     indexes: (Index, Index),
     mut effects: Vec<u8>,
-    version: Version,
 ) -> Bytes {
-    let (header, effect_bytes) = (encode_entry(transaction, indexes, &[], version), effects.len());
+    let (header, effect_bytes) = (encode_entry(transaction, indexes, &[]), effects.len());
     effects.resize(effect_bytes + header.len(), 0);
     effects.copy_within(..effect_bytes, header.len());
     effects[..header.len()].copy_from_slice(&header);
@@ -204,17 +200,6 @@ pub fn decided(entry: &Entry) -> Index {
     parse(entry).map_or(Index(0), |parts| parts.decided)
 }
 
-/// The version that a receiver of this entry must support.
-pub fn needed_version(entry: &Entry) -> Version {
-    match entry.payload.first() {
-        _ if entry.kind == EntryKind::Members => said_version(entry),
-        Some(first) if *first == RecordKind::Entry as u8 + SHORT_HEADER_FLAG => {
-            Version::SHORT_HEADS
-        }
-        _ => Version(1),
-    }
-}
-
 /// The cluster version that an entry sets; 1 if it sets none.
 pub fn said_version(entry: &Entry) -> Version {
     match entry.kind {
@@ -240,7 +225,7 @@ pub(crate) fn from_record<P: Deref<Target = [u8]>>(record: &PositionedRecord<P>)
         }
         Content::Entry { transaction, payload } => {
             let indexes = (index, decided);
-            (EntryKind::Data, encode_entry(transaction.as_ref(), indexes, payload, Version(1)))
+            (EntryKind::Data, encode_entry(transaction.as_ref(), indexes, payload))
         }
         Content::Marker => (EntryKind::Data, encode_marker(decided)),
         Content::Void { from } => (EntryKind::Data, encode_void(*from)),
@@ -270,9 +255,9 @@ mod tests {
         let tx = transaction();
         let cases = [
             (EntryKind::Data, Bytes::new()),
-            (EntryKind::Data, encode_entry(None, AT, b"effects", Version(1))),
-            (EntryKind::Data, encode_entry(Some(&tx), AT, b"effects", Version(1))),
-            (EntryKind::Data, encode_entry(Some(&tx), AT, b"", Version(1))),
+            (EntryKind::Data, encode_entry(None, AT, b"effects")),
+            (EntryKind::Data, encode_entry(Some(&tx), AT, b"effects")),
+            (EntryKind::Data, encode_entry(Some(&tx), AT, b"")),
             (EntryKind::Data, encode_marker(DECIDED)),
             (EntryKind::Data, encode_void(Index(6))),
             (EntryKind::Members, Bytes::from_static(b"change")),
@@ -293,15 +278,15 @@ mod tests {
     #[test]
     fn an_entry_is_the_same_in_place() {
         let tx = transaction();
-        for (tx, version) in [(None, Version(1)), (Some(&tx), Version::SHORT_HEADS)] {
-            let in_place = encode_in_place(tx, AT, b"effects".to_vec(), version);
-            assert_eq!(in_place, encode_entry(tx, AT, b"effects", version));
+        for tx in [None, Some(&tx)] {
+            let in_place = encode_in_place(tx, AT, b"effects".to_vec());
+            assert_eq!(in_place, encode_entry(tx, AT, b"effects"));
         }
     }
 
     #[test]
     fn malformed_bytes_are_none() {
-        let tx = encode_entry(Some(&transaction()), AT, b"", Version(1));
+        let tx = encode_entry(Some(&transaction()), AT, b"");
         let mut void = encode_void(Index(6)).to_vec();
         void.pop();
         let heads =
@@ -324,19 +309,18 @@ mod tests {
 
     /// By the table above, and LEB128.
     #[test]
-    fn short_header_is_equivalent_and_needs_its_version() {
-        let (indexes, newer) = ((Index(300), Index(0)), Version::SHORT_HEADS);
-        assert_eq!(encode_entry(None, indexes, b"xy", newer), &b"\x41\x00\xac\x02xy"[..]);
-        assert_eq!(encode_entry(None, indexes, b"", Version(1))[0], 1);
+    fn short_header_is_equivalent_to_the_long_one() {
+        let indexes = (Index(300), Index(0));
+        assert_eq!(encode_entry(None, indexes, b"xy"), &b"\x41\x00\xac\x02xy"[..]);
         let tx = transaction();
         for (transaction, effects) in [(None, &b"effects"[..]), (Some(&tx), b""), (Some(&tx), b"e")]
         {
-            let short = of(9, &encode_entry(transaction, AT, effects, newer));
-            let long = of(9, &encode_entry(transaction, AT, effects, Version(1)));
-            assert_eq!(short.payload.len() + 9, long.payload.len());
+            let short = of(9, &encode_entry(transaction, AT, effects));
+            let (mut long, count) = (Vec::new(), transaction.map_or(0, |it| it.participants.len()));
+            put_long_header(RecordKind::Entry, count, DECIDED, &mut long);
+            let long = of(9, &[&long[..], &short.payload[3..]].concat());
             assert_eq!(content(&short, ShardId(5)), content(&long, ShardId(5)));
             assert_eq!((decided(&short), decided(&long)), (DECIDED, DECIDED));
-            assert_eq!((needed_version(&short), needed_version(&long)), (newer, Version(1)));
         }
         // Cut, before the first entry, too many participants, longer than it need be, too long.
         let beyond = [&b"\x41\0"[..], &[0xff; 9], &[2]].concat();

@@ -31,7 +31,7 @@ pub struct RosterEntry {
     pub directory: DirectoryId,
     pub duty: Duty,
     /// The fingerprint that the node's TLS key must have: its pin (`docs/adr/0048`). `None` before
-    /// [`Version::CLOSED`].
+    /// [`WITH_KEYS`].
     pub key: Option<Fingerprint>,
 }
 
@@ -82,6 +82,11 @@ pub struct Layout {
     pub split: Split,
 }
 
+/// The cluster versions from which an encoded roster has each of these parts.
+const WITH_KEYS: Version = Version(5);
+const WITH_LAYOUT: Version = Version(6);
+const WITH_SPLIT: Version = Version(7);
+
 /// The longest encoded layout. A key pin is longer, so the decoder tells them apart by the
 /// remaining length.
 const LAYOUT_BYTES_MAX: usize = 14;
@@ -105,7 +110,7 @@ impl Layout {
         let modes = [Leaders::Together, Leaders::Spreading, Leaders::Spread];
         let leaders = *modes.get(usize::from(leaders))?;
         let revision = u64::from_le_bytes(take(rest)?);
-        let split = match (version >= Version::WIDE).then(|| take(rest)).flatten() {
+        let split = match (version >= WITH_SPLIT).then(|| take(rest)).flatten() {
             None => Split::None,
             Some([0, low, high]) => Split::Asked(u16::from_le_bytes([low, high])),
             Some([1, low, high]) => Split::Decided(u16::from_le_bytes([low, high])),
@@ -165,7 +170,7 @@ impl Roster {
             out.extend_from_slice(&self.version.0.to_le_bytes());
         }
         for RosterEntry { node, key, .. } in &self.nodes {
-            if let Some(key) = key.filter(|_| self.version >= Version::CLOSED) {
+            if let Some(key) = key.filter(|_| self.version >= WITH_KEYS) {
                 out.extend_from_slice(&node.0.to_le_bytes());
                 out.extend_from_slice(&key.0);
             }
@@ -203,7 +208,7 @@ impl Roster {
             0 => Version(1),
             _ => Version(u16::from_le_bytes(take(rest)?)),
         };
-        for entry in nodes.iter_mut().filter(|_| version >= Version::CLOSED) {
+        for entry in nodes.iter_mut().filter(|_| version >= WITH_KEYS) {
             if let Some(pin) = rest.strip_prefix(&entry.node.0.to_le_bytes())
                 && rest.len() > LAYOUT_BYTES_MAX
             {
@@ -211,7 +216,7 @@ impl Roster {
                 entry.key = Some(Fingerprint(take(rest)?));
             }
         }
-        let layout = match version >= Version::SPREAD && !rest.is_empty() {
+        let layout = match version >= WITH_LAYOUT && !rest.is_empty() {
             true => Layout::decode(rest, version)?,
             false => Layout::default(),
         };
@@ -294,7 +299,7 @@ mod tests {
 
     #[test]
     fn a_layout_follows_the_pins() {
-        let mut roster = Roster { version: Version::SPREAD, ..Roster::default() };
+        let mut roster = Roster { version: WITH_LAYOUT, ..Roster::default() };
         (0..2).for_each(|_| _ = roster.add(([10, 0, 0, 1], 1).into(), DirectoryId([7; 16])));
         roster.nodes[0].key = Some(Fingerprint([9; 32]));
         let (mut before, mut bytes) = (Vec::new(), Vec::new());
@@ -308,7 +313,7 @@ mod tests {
         assert_eq!(Roster::decode(&[&before[..], &[0; 11]].concat()), None);
         assert_eq!(Roster::decode(&[&bytes[..], &[0, 2, 1]].concat()), None, "it needs version 7");
         for (split, end) in [(Split::Asked(0x102), [0, 2, 1]), (Split::Decided(3), [1, 3, 0])] {
-            roster.version = Version::WIDE;
+            roster.version = WITH_SPLIT;
             roster.layout.split = split;
             bytes.clear();
             roster.encode(&mut bytes);
@@ -326,9 +331,9 @@ mod tests {
             bytes
         };
         for pinned in 0..8 {
-            let mut roster = Roster { version: Version::CLOSED, ..Roster::default() };
+            let mut roster = Roster { version: WITH_KEYS, ..Roster::default() };
             (0..3).for_each(|_| _ = roster.add(([10, 0, 0, 1], 1).into(), DirectoryId([7; 16])));
-            let (mut expected, older) = (encoded(&roster), Version::SYSTEM);
+            let (mut expected, older) = (encoded(&roster), Version(4));
             let without = encoded(&Roster { version: older, ..roster.clone() });
             for place in (0..3).filter(|place| pinned >> place & 1 == 1) {
                 roster.nodes[usize::from(place)].key = Some(Fingerprint([place; 32]));

@@ -29,8 +29,6 @@
 //! | 118 | 4 | the last start known here of the receiving node; 0: none |
 //! | 122 | 2 | the lower half of that start's random number |
 //! | 124 | 4 | CRC32C of bytes 100..124 |
-//!
-//! Protocol version 2 sends only the first 100 bytes, and reads only those of a newer hello.
 
 use faults::Fault;
 
@@ -42,12 +40,10 @@ use super::{CORES_MAX, LinkError, VERSIONS};
 use crate::version::{UnsupportedVersion, Version, Versions};
 
 pub const HELLO_BYTES: usize = 128;
-/// The prefix common to all versions, so that any two can report a mismatch.
+/// The first part of a hello, which has its own checksum. A join request is as long.
 pub const FIRST_BYTES: usize = 100;
 /// Each range is followed by its checksum.
 const CHECKSUMMED_RANGES: [Range<usize>; 2] = [0..96, FIRST_BYTES..HELLO_BYTES - 4];
-/// The first protocol version with the full hello.
-const FULL_HELLO_VERSION: u16 = 3;
 
 /// What follows the hellos.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,8 +102,7 @@ impl DirectoryId {
 /// A placeholder that reveals no directory and matches none.
 const NO_DIRECTORY: DirectoryId = DirectoryId([0xff; 16]);
 
-/// The sender's reason for refusing a link. Older binaries know only the first two variants, and
-/// read the rest as `None`.
+/// The sender's reason for refusing a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Notice {
     #[default]
@@ -170,7 +165,6 @@ pub struct Hello {
 /// The negotiated parameters of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkParameters {
-    pub version: u16,
     /// Checksum seeds for each direction, so that frames of another link are rejected.
     pub send_seed: u32,
     pub receive_seed: u32,
@@ -205,14 +199,14 @@ impl Hello {
             notice: Notice::None,
             election_timeout_ms: 0,
             founded: Version(1),
-            applied: Versions::UNSAID,
-            version: Version(1),
+            applied: Versions::OWN,
+            version: Version::OLDEST_SERVED,
             start: StartId::UNSAID,
             known_start: KnownStart::default(),
         }
     }
 
-    /// Adds the port on which the sender listens. Older binaries take it as part of the number.
+    /// Adds the port on which the sender listens.
     pub fn with_peer_port(self, port: u16) -> Hello {
         Hello { number: self.number << 16 >> 16 | u64::from(port) << 48, ..self }
     }
@@ -228,15 +222,12 @@ impl Hello {
         Hello { cluster: [0; 16], directory, known_by: None, start, known_start, ..*self }
     }
 
-    /// The reply to a second process running on a copy of a directory. `known_by` matches no
-    /// directory, which older binaries report as the reason.
+    /// The reply to a second process running on a copy of a directory.
     pub fn to_twin(&self) -> Hello {
-        let known_by = Some(NO_DIRECTORY);
-        Hello { notice: Notice::OtherProcess, known_by, ..*self }
+        Hello { notice: Notice::OtherProcess, known_by: Some(NO_DIRECTORY), ..*self }
     }
 
-    /// Announces that this node's directory has lost acknowledged entries. Older binaries refuse it
-    /// as a directory mismatch.
+    /// Announces that this node's directory has lost acknowledged entries.
     pub fn to_warn_of_this_node(&self) -> Hello {
         Hello { notice: Notice::Outdated, directory: NO_DIRECTORY, ..*self }
     }
@@ -275,12 +266,7 @@ impl Hello {
 
     /// Parses a hello; `None` while it is incomplete.
     pub fn read(bytes: &[u8]) -> Result<Option<Hello>, LinkError> {
-        let Some(first) = bytes.first_chunk() else { return Ok(None) };
-        let hello = Hello::decode_first(first)?;
-        let (min, max) = hello.versions;
-        if max < FULL_HELLO_VERSION {
-            return Err(LinkError::NoCommonVersion { least: min, most: max });
-        }
+        bytes.first_chunk().map(Hello::decode_first).transpose()?;
         bytes.first_chunk().map(Hello::decode).transpose()
     }
 
@@ -302,7 +288,7 @@ impl Hello {
         })
     }
 
-    /// Decodes the prefix common to all versions.
+    /// Decodes the first part. The other fields get placeholders.
     pub fn decode_first(bytes: &[u8; FIRST_BYTES]) -> Result<Hello, LinkError> {
         let is_valid = has_valid_checksum(bytes, 0);
         let purpose = Purpose::from_magic(bytes).filter(|_| is_valid).ok_or(LinkError::NoHello)?;
@@ -331,15 +317,14 @@ impl Hello {
             notice: Notice::from_byte(bytes[95]),
             election_timeout_ms: 0,
             founded: Version(1),
-            applied: Versions::UNSAID,
-            version: Version(1),
+            applied: Versions::OWN,
+            version: Version::OLDEST_SERVED,
             start: StartId::UNSAID,
             known_start: KnownStart::default(),
         })
     }
 
-    /// Validates the peer's hello against this node's, and picks the newest common protocol
-    /// version.
+    /// Validates the peer's hello against this node's.
     pub fn agree(&self, peer: &Hello) -> Result<LinkParameters, LinkError> {
         if peer.purpose != self.purpose {
             return Err(LinkError::NoHello);
@@ -386,20 +371,18 @@ impl Hello {
             let local = self.shards;
             return Err(LinkError::OtherShards { node, shards, own: local });
         }
-        let version = self.versions.1.min(peer.versions.1);
-        if version < self.versions.0.max(peer.versions.0) {
-            let (min, max) = peer.versions;
-            return Err(LinkError::NoCommonVersion { least: min, most: max });
-        }
         if peer.election_timeout_ms != self.election_timeout_ms {
             let (node, local_ms) = (peer.node, self.election_timeout_ms);
             let timeout_ms = peer.election_timeout_ms;
             return Err(LinkError::OtherTimeout { node, timeout_ms, own_ms: local_ms });
         }
         self.check_versions(peer)?;
+        let (least, most) = peer.versions;
+        if self.versions.1.min(most) < self.versions.0.max(least) {
+            return Err(LinkError::NoCommonVersion { least, most });
+        }
         let (local, remote) = (self.encode(), peer.encode());
         Ok(LinkParameters {
-            version,
             send_seed: checksum_seed(&local, &remote),
             receive_seed: checksum_seed(&remote, &local),
         })

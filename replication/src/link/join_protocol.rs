@@ -60,7 +60,7 @@ pub struct JoinerCapabilities {
     pub has_archive: bool,
 }
 
-/// The size of a joining machine. Older binaries send zeros, and ignore it.
+/// The size of a joining machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capacity {
     pub disk_bytes: u64,

@@ -29,10 +29,7 @@ mod tests;
 use crate::version::{UnsupportedVersion, Version};
 
 /// Versions of the protocol that this program speaks.
-pub(crate) const VERSIONS: std::ops::RangeInclusive<u16> = 3..=4;
-
-/// The first version that allows a short message between the parts of a long one.
-pub(crate) const VERSION_OF_PASSING: u16 = 4;
+pub(crate) const VERSIONS: std::ops::RangeInclusive<u16> = 4..=4;
 
 /// Longest frame payload; a larger length means corruption. Groups keep their messages far smaller
 /// where possible, and a longer entry is sent in parts.
@@ -381,9 +378,8 @@ impl LinkError {
                     None => f.write_str("a machine")?,
                 }
                 f.write_str(
-                    " connected without encryption, which is allowed only for older binaries \
-                     before cluster version 5. Upgrade it, or check that no proxy between the \
-                     nodes terminates TLS",
+                    " connected without encryption, as only release 0.1 does. Upgrade it, or \
+                     check that no proxy between the nodes terminates TLS",
                 )
             }
             LinkError::OtherKey { node } => write!(

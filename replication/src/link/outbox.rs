@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::frame::{FRAME_HEAD_BYTES, Frame, FrameWriter};
-use super::{LINK_BYTES_MAX, MESSAGE_BYTES_MAX, PART_BYTES, VERSION_OF_PASSING};
+use super::{LINK_BYTES_MAX, MESSAGE_BYTES_MAX, PART_BYTES};
 use crate::buggify::{Point, takes_rare_path};
 use crate::ids::ShardId;
 
@@ -16,8 +16,6 @@ use crate::ids::ShardId;
 pub struct Outbox {
     writer: FrameWriter,
     framed: Vec<u8>,
-    /// The other side understands a message between the parts of another one.
-    allows_interleaving: bool,
     /// Sent after `framed`: a long message, and the messages that must not overtake it.
     unframed: VecDeque<Piece>,
     unframed_bytes: usize,
@@ -37,11 +35,10 @@ struct Piece {
 }
 
 impl Outbox {
-    pub fn new(send_seed: u32, version: u16) -> Outbox {
+    pub fn new(send_seed: u32) -> Outbox {
         Outbox {
             writer: FrameWriter::new(send_seed),
             framed: Vec::new(),
-            allows_interleaving: version >= VERSION_OF_PASSING,
             unframed: VecDeque::new(),
             unframed_bytes: 0,
             part_bytes: PART_BYTES,
@@ -75,7 +72,7 @@ impl Outbox {
 
     #[cold]
     fn push_during_long_message(&mut self, frame: Frame<'_>, must_keep_order: bool) -> bool {
-        if must_keep_order || !self.allows_interleaving || frame.payload.len() >= PART_BYTES {
+        if must_keep_order || frame.payload.len() >= PART_BYTES {
             return self.push_pieces(frame.shard, &[Bytes::copy_from_slice(frame.payload)]);
         }
         // Do not count the long message, which alone may exceed the limit and block heartbeats.

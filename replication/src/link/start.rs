@@ -2,7 +2,7 @@
 //! contacts a peer, and draws a random number. So all starts of a directory and its copies differ,
 //! and peers can order them.
 
-/// A start's counter and random number. Older binaries send zeros.
+/// A start's counter and random number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StartId {
     pub count: u32,
@@ -49,7 +49,7 @@ impl StartHistory {
 }
 
 impl StartId {
-    /// Not reported, as by an older binary.
+    /// No start is known, or none is revealed.
     pub const UNSAID: StartId = StartId { count: 0, chance: 0 };
 
     /// Whether the peer has reported a start.

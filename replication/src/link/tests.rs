@@ -37,7 +37,6 @@ fn two_nodes_agree_and_their_seeds_cross() {
     let (one, two) = hellos();
     assert_eq!(Hello::decode(&one.encode()), Ok(one));
     let (left, right) = (one.agree(&two).unwrap(), two.agree(&one).unwrap());
-    assert_eq!(left.version, right.version);
     assert_eq!((left.send_seed, left.receive_seed), (right.receive_seed, right.send_seed));
     assert_ne!(left.send_seed, left.receive_seed);
     // Every byte of a hello affects the seeds.
@@ -126,13 +125,6 @@ fn a_hello_lies_as_its_table_says() {
     bytes.extend(0x3279070d_u32.to_le_bytes());
     assert_eq!(newer.encode().as_slice(), bytes);
     assert_eq!(Hello::decode(&newer.encode()), Ok(newer));
-}
-
-#[test]
-fn the_newest_common_version_is_spoken() {
-    let (one, two) = hellos();
-    let (old, new) = (Hello { versions: (1, 3), ..one }, Hello { versions: (2, 5), ..two });
-    assert_eq!(old.agree(&new).unwrap().version, 3);
 }
 
 /// Each binary must support the cluster version, whichever binary is newer.
@@ -250,7 +242,7 @@ fn a_length_beyond_the_bound_is_refused_before_it_is_waited_for() {
 #[test]
 fn a_long_message_goes_in_parts() {
     let long: Vec<u8> = (0..LINK_BYTES_MAX + FRAME_BYTES_MAX / 2).map(|n| (n >> 7) as u8).collect();
-    let mut outbox = Outbox::new(5, 3);
+    let mut outbox = Outbox::new(5);
     assert!(outbox.push(Frame { shard: ShardId(3), payload: &long }));
     assert!(!outbox.push(Frame { shard: ShardId(3), payload: b"no room" }));
     let bytes = outbox.take().unwrap();
@@ -266,11 +258,11 @@ fn a_message_in_pieces_leaves_in_short_sends_and_keeps_its_place() {
     for length in [PART_BYTES - 40, PART_BYTES - 36, PART_BYTES, 3 * PART_BYTES + 1] {
         let long: Vec<u8> = (0..length).map(|n| (n % 251) as u8).collect();
         let pieces = [b"head".to_vec().into(), long.into(), b"end".to_vec().into()];
-        let (mut outbox, mut stream) = (Outbox::new(5, 3), Vec::new());
+        let (mut outbox, mut stream) = (Outbox::new(5), Vec::new());
         assert!(outbox.push(Frame { shard: ShardId(1), payload: b"" }));
         assert!(outbox.push_pieces(ShardId(2), &pieces));
-        assert!(outbox.push(Frame { shard: ShardId(3), payload: b"behind" }));
-        assert!(outbox.push(Frame { shard: ShardId(4), payload: b"" }));
+        assert!(outbox.push(Frame { shard: ShardId(2), payload: b"behind" }));
+        assert!(outbox.push(Frame { shard: ShardId(2), payload: b"" }));
         while let Some(send) = outbox.take() {
             assert!(send.len() <= PART_BYTES + 32, "{}", send.len());
             stream.extend(&send);
@@ -278,14 +270,14 @@ fn a_message_in_pieces_leaves_in_short_sends_and_keeps_its_place() {
         }
         assert_eq!((outbox.bytes(), outbox.has_unframed()), (0, false));
         let got = read_all(&mut FrameReader::new(5), &stream, 1 << 16).unwrap();
-        assert!(got == [(1, vec![]), (2, pieces.concat()), (3, b"behind".to_vec()), (4, vec![])]);
+        assert!(got == [(1, vec![]), (2, pieces.concat()), (2, b"behind".to_vec()), (2, vec![])]);
     }
 }
 
 #[test]
 fn heartbeats_and_other_shards_pass_a_message_that_fills_the_link() {
     let long = vec![7; LINK_BYTES_MAX + 1];
-    let mut outbox = Outbox::new(5, VERSION_OF_PASSING);
+    let mut outbox = Outbox::new(5);
     assert!(outbox.push_pieces(ShardId(1), &[long.clone().into()]));
     let (mut stream, mut is_behind) = (Vec::new(), false);
     while let Some(send) = outbox.take() {
@@ -304,7 +296,7 @@ fn heartbeats_and_other_shards_pass_a_message_that_fills_the_link() {
 
 #[test]
 fn a_full_outbox_drops_and_empties_as_sends_end() {
-    let mut outbox = Outbox::new(5, 3);
+    let mut outbox = Outbox::new(5);
     let payload = vec![0; FRAME_BYTES_MAX];
     let frame = Frame { shard: ShardId(0), payload: &payload };
     assert!(outbox.push(frame));

@@ -26,7 +26,7 @@ pub enum RefusalKind {
     CutNeedsShard,
     /// A node took too long to join a restore point.
     CutTimedOut,
-    /// The server is too old for a subcommand of NODES.
+    /// NODES has no such subcommand.
     UnknownNodesCommand,
     /// The leader was deposed while the command ran.
     InDoubt,
@@ -53,7 +53,7 @@ impl RefusalKind {
             Self::NoLeader => ("no leader:", "no leader:"),
             Self::NoClusterSettings => (
                 "no cluster settings",
-                "no cluster settings: they need version 8, and a report of every voter",
+                "no cluster settings: they need a cluster, and a report of every voter",
             ),
             Self::ShardNotLost => ("is not lost", "is not lost"),
             Self::CutNeedsLeader => (

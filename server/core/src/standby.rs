@@ -99,7 +99,6 @@ impl Standby {
 
     pub(crate) fn on_report(&mut self, context: &mut Context, report: Report) {
         let Some((role, _, mut merged)) = self.cycle.take_if(|(_, pending_cores, merged)| {
-            merged.note_version(report.cluster_version);
             merged.leader_shards.extend(report.leader_shards);
             merged.follower_shards.extend(report.follower_shards);
             self.stats.mismatches += report.mismatches;
@@ -151,7 +150,7 @@ impl Standby {
     fn start_step(
         &mut self,
         context: &mut Context,
-        Report { leader_shards: mut led, follower_shards: followed, cluster_version, .. }: Report,
+        Report { leader_shards: mut led, follower_shards: followed, .. }: Report,
     ) {
         let Some(role) = context.system.role.standby().cloned() else { return };
         if led.is_empty() {
@@ -165,7 +164,6 @@ impl Standby {
         let settings = config.archive.for_source(&role.source);
         let last = self.last_step.take().filter(|it| it.input.role.epoch == role.epoch);
         let (mut follower, store) = last.map(|it| (it.follower, it.store)).unwrap_or_default();
-        follower.cluster_version = cluster_version;
         follower.step_bytes = config.tiered_memory_bytes().map(tiered_object_bytes);
         let delayed_ms = config.archive.standby.delay_ms.map(|ms| context.now.unix_ms - ms as i64);
         let until_ms = role.until_ms.or(delayed_ms).filter(|_| role.until_cut.is_none());

@@ -19,7 +19,6 @@ pub(super) struct Call {
     deadline: Instant,
     /// Bytes received but not yet consumed.
     received: Vec<u8>,
-    has_received: bool,
 }
 
 impl Call {
@@ -28,11 +27,11 @@ impl Call {
         stream.set_write_timeout(Some(STEP_TIMEOUT))?;
         stream.set_nodelay(true)?;
         let deadline = Instant::now() + STEP_TIMEOUT;
-        Ok(Call { stream, session: None, deadline, received: Vec::new(), has_received: false })
+        Ok(Call { stream, session: None, deadline, received: Vec::new() })
     }
 
-    /// Runs the TLS handshake. `None` if the peer closed without replying, as older versions do.
-    pub(super) fn secure(&mut self, tls: &NodeTls) -> Result<Option<Binding>> {
+    /// Runs the TLS handshake.
+    pub(super) fn secure(&mut self, tls: &NodeTls) -> Result<Binding> {
         let rules = tls.rules().map_err(tls_to_io_error)?;
         self.session = Some(rules.connect(self.stream.peer_addr()?).map_err(tls_to_io_error)?);
         loop {
@@ -40,13 +39,11 @@ impl Call {
                 self.deadline = Instant::now() + STEP_TIMEOUT;
                 return rules
                     .admit(session)
-                    .map(|channel| Some(channel.binding))
+                    .map(|channel| channel.binding)
                     .map_err(tls_to_io_error);
             }
-            match self.send(&[]).and_then(|()| self.receive()) {
-                Err(error) if is_disconnect(&error) && !self.has_received => return Ok(None),
-                other => other?,
-            }
+            self.send(&[])?;
+            self.receive()?;
         }
     }
 
@@ -90,7 +87,6 @@ impl Call {
             0 => return Err(ErrorKind::UnexpectedEof.into()),
             len => &bytes[..len],
         };
-        self.has_received = true;
         let mut keep = |plain: &[u8]| self.received.extend_from_slice(plain);
         let Some(session) = &mut self.session else {
             keep(bytes);
@@ -105,11 +101,6 @@ impl Call {
         }
         read.map_err(tls_to_io_error)
     }
-}
-
-fn is_disconnect(error: &Error) -> bool {
-    use ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
 fn tls_to_io_error(why: TlsError) -> Error {

@@ -2,7 +2,7 @@
 //! that they have the cluster token, without revealing it. Outgoing requests block.
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 use base::config::cluster::Token;
@@ -116,17 +116,11 @@ fn send_request(
         ErrorKind::InvalidData => AskError::Refused(format!("{name}: {error}")),
         _ => refused(
             "closed the connection without a reply: it is still starting, or it is not a Quoring \
-             node, or runs an older binary. If this lasts, check the address, or upgrade it first",
+             node, or runs a release before 0.6.0. If this lasts, check the address, or upgrade it",
         ),
     };
-    let (address, mut call) = connect(name).map_err(unreached)?;
-    let mut binding = None;
-    if let Some(tls) = tls {
-        binding = call.secure(tls).map_err(no_reply)?;
-        if binding.is_none() {
-            call = Call::connect(address).map_err(unreached)?;
-        }
-    }
+    let mut call = connect(name).map_err(unreached)?;
+    let binding = tls.map(|tls| call.secure(tls)).transpose().map_err(no_reply)?;
     let local_greeting = greeting(node, tls.is_some()).map_err(AskError::Refused)?;
     let caller = local_greeting.encode(Side::Caller);
     call.send(&caller).map_err(no_reply)?;
@@ -134,9 +128,6 @@ fn send_request(
     let peer_greeting = Greeting::decode(Side::Called, &called);
     let peer_greeting =
         peer_greeting.ok_or_else(|| refused("is not a Quoring node: check the address"))?;
-    if binding.is_none() && local_greeting.encrypts && peer_greeting.encrypts {
-        return Err(refused("supports TLS, but closed the TLS connection; retrying"));
-    }
     let (key, proven) = match peer_greeting.kind {
         Kind::HashedId => (None, Key::of_hashed_id(token.hashed_id.to_le_bytes())),
         Kind::Token => (Some(token.key), token.key),
@@ -168,10 +159,10 @@ fn send_request(
 }
 
 /// Tries each address of a name in turn, since the peer may listen on only one family.
-fn connect(name: &str) -> std::io::Result<(SocketAddr, Call)> {
+fn connect(name: &str) -> std::io::Result<Call> {
     let mut result = Err(ErrorKind::NotFound.into());
     for address in name.to_socket_addrs()? {
-        result = result.or_else(|_| Call::connect(address).map(|call| (address, call)));
+        result = result.or_else(|_| Call::connect(address));
     }
     result
 }

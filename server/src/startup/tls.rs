@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use base::config::{Config, Durability};
 use base::directory::error::StartError;
-use replication::version::Version;
 use runtime::error::MachineError;
 use runtime::limits::HANDSHAKES_MAX;
 use runtime::threads::start_with_stand_ins;
@@ -39,8 +38,7 @@ impl TlsStart {
             }
             _ => Some(Acceptor::start(settings.clone())?),
         };
-        let encrypts =
-            config.durability != Durability::None && config.applied.most >= Version::CLOSED;
+        let encrypts = config.durability != Durability::None;
         let nodes = NodeTls::new(config.dir.clone(), acceptor.clone(), settings.covers_nodes());
         let nodes = encrypts.then(|| Arc::new(nodes));
         Ok(TlsStart { acceptor, nodes, ports: config.tls_ports().collect(), handshakes_max: 0 })

@@ -82,7 +82,7 @@ fn send_notice(
     keys: Keys,
 ) -> io::Result<()> {
     let mut call = Call::connect(address)?;
-    let binding = call.secure(tls)?.ok_or(io::ErrorKind::ConnectionReset)?;
+    let binding = call.secure(tls)?;
     let greeting = Greeting { nonce: random_nonce().map_err(io::Error::other)?, ..greeting };
     let mut caller = Caller::new(keys, greeting, encode_notice(greeting.node).to_vec());
     caller.bind(binding);

@@ -16,8 +16,6 @@ use harness::{Client, Cluster, Server, Value};
 use replication::link::hello::Hello;
 use replication::version::Versions;
 
-use super::versions::{of_the_first_version, older};
-
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn server(cluster: &Cluster, place: usize) -> &Server {
@@ -92,12 +90,11 @@ fn proxy_sees_no_value_or_password_and_a_flipped_bit_loses_nothing() -> Result<(
         cluster.peer_port(follower)
     );
     let flags: Vec<&str> = flags.split(' ').chain(["--cluster-token", TOKEN]).collect();
-    let is_tls = |bytes: &Vec<u8>| bytes.first().is_none_or(|first| *first == 0x16);
-    let (mut streams, plain): (Vec<_>, Vec<_>) = proxy.take().into_iter().partition(is_tls);
-    // The proxy closes connections to a node that has not started, as an older release would. The
-    // plaintext retry gets no further than its hello.
-    assert!(plain.iter().all(|bytes| bytes.len() < 1024), "a link is plain");
-    assert!(!has(&plain, &secret) && !has(&plain, TOKEN));
+    let mut streams = proxy.take();
+    assert!(
+        streams.iter().all(|it| it.first().is_none_or(|byte| *byte == 0x16)),
+        "a link is plain"
+    );
     let mut joined = Server::start_waiting(folder.path(), &flags)?;
     joined.await_ready()?;
     let mut reader = joined.client()?;
@@ -117,34 +114,14 @@ fn proxy_sees_no_value_or_password_and_a_flipped_bit_loses_nothing() -> Result<(
 }
 
 #[test]
-fn links_are_plain_with_older_programs_alone_and_never_after_the_raise() -> Result<()> {
-    let mut cluster = of_the_first_version();
-    let proxy = put_behind_proxy(&mut cluster)?;
-    // The new binary connects to one old node, and the other old node connects to it.
-    cluster.start_node_by(0, older())?;
-    cluster.start_node(1)?;
-    cluster.start_node_by(2, older())?;
-    await_protection(&cluster, 1, "plain")?;
-    let (before, after) = (canary(), canary());
-    write_everywhere(&cluster, &before)?;
-    assert!(has(&proxy.take(), &before));
-    for place in [0, 2] {
-        cluster.stop(place)?;
-        cluster.start_node(place)?;
-    }
-    (0..3).try_for_each(|place| await_protection(&cluster, place, "tls-key"))?;
-    write_everywhere(&cluster, &after)?;
-    assert!(!has(&proxy.take(), &after));
-    assert!(!cluster.ask("NODES")?.flat().contains("pinned=yes"));
-    cluster.await_reply(0, "NODES RAISE-VERSION", "OK")?;
-    cluster.await_pins()?;
-
-    // All that a node needed to authenticate before the version was raised.
+fn plain_link_is_refused() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    // All that release 0.1 needed to authenticate.
     let first = Identity::load(cluster.directory(0)).unwrap();
     let (id, own) = (first.cluster.to_le_bytes(), (first.directory, None));
     let hello = Hello::new(id, (1, 0, 1), (2, 0), 0, 1, SHARDS as u16, own);
     let hello = Hello { election_timeout_ms: 300, applied: Versions::OWN, ..hello };
-    let mut stream = TcpStream::connect((BEHIND, cluster.peer_port(1)))?;
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.peer_port(1)))?;
     stream.set_read_timeout(Some(WAIT_MAX))?;
     stream.write_all(&hello.encode())?;
     assert_eq!(stream.read(&mut [0])?, 0);

@@ -136,44 +136,6 @@ fn spread_standby_with_a_temporary_index_is_not_promoted() {
 }
 
 #[test]
-fn standby_waits_before_data_of_a_higher_cluster_version_and_loses_nothing() {
-    for is_in_base in [false, true] {
-        let site = Site::new().unwrap();
-        let first = site.start("east", "--shards 4").unwrap();
-        ask(&first, if is_in_base { "FT.SUGADD s word 1" } else { "PING" });
-        ask(&first, "MSET k 1 x 2");
-        first.stop().unwrap();
-        let primary = archived(&site, "east", "--archive @a");
-        let flags = site.expand("--standby-of @a --archive-every 200ms");
-        let cluster = Cluster::start_at_version(8, &Vec::from_iter(flags.split(' '))).unwrap();
-        let await_error = || {
-            let is_waiting = |server: &Server| {
-                ask(server, "INFO standby").contains("version 9, and the standby has version 8")
-            };
-            let began = Instant::now();
-            loop {
-                match cluster.servers.iter().flatten().find(|it| is_waiting(it)) {
-                    Some(leader) => return leader,
-                    None => assert!(began.elapsed() < Duration::from_secs(60), "it never waits"),
-                }
-            }
-        };
-        if !is_in_base {
-            leader_of(&cluster);
-            ask(&primary, "FT.DICTADD d word");
-        }
-        ask(&primary, "SET later 1");
-        let standby = await_error();
-        assert_ne!(ask(standby, "FT.DICTDUMP d"), "word");
-        assert_ne!(ask(standby, "FT.SUGLEN s"), "1");
-        wait(standby, "NODES RAISE-VERSION", "OK");
-        await_equal(standby, &primary);
-        wait(standby, if is_in_base { "FT.SUGGET s w" } else { "FT.DICTDUMP d" }, "word");
-        assert!(ask(standby, "INFO standby").contains("standby_mismatches:0"));
-    }
-}
-
-#[test]
 fn restore_from_the_archive_of_a_standby_needs_consent() {
     let (site, _primary, standby) = pair();
     site.run(&standby, "archive mark @b following", true);

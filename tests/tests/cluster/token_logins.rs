@@ -1,13 +1,8 @@
 //! Tests JWT logins at followers, across a failover, and before cluster version 5.
 
-use std::process::Command;
-
-use harness::archive::{Archive, COMMITS};
 use harness::cases::{converse, hear};
 use harness::cluster::{STEADY_MS, run_when_led};
-use harness::files::copy;
 use harness::issuer::{Files, SigningKey, await_disconnect, log_in_briefly};
-use harness::server::binary;
 use harness::{Client, Cluster};
 use serde_json::json;
 
@@ -46,26 +41,4 @@ fn a_followers_token_holds_across_a_failover_and_ends_at_the_leader_too() {
     }
     clients[0].send(&["ACL", "WHOAMI"]).unwrap();
     hear(&mut clients[0], "app");
-}
-
-#[test]
-fn login_rules_await_version_5() {
-    let (files, archive) = (Files::create(), Archive::unpack(COMMITS[0]).unwrap());
-    let audit = files.path("audit");
-    let flags = ["--user", "app on login=iam", "--audit-log", &audit];
-    let mut cluster = Cluster::prepare(3, &flags).unwrap();
-    for place in 0..3 {
-        copy(&archive.path(&format!("node-{}", place + 1)), cluster.directory(place)).unwrap();
-        cluster.launch_node(place, Command::new(binary().unwrap())).unwrap();
-    }
-    cluster.await_ready().unwrap();
-    cluster.leader().unwrap();
-    cluster.await_reply(0, "NODES RAISE-VERSION 4", "OK").unwrap();
-    cluster.await_reply(0, "ACL SETUSER u on", "OK").unwrap();
-    cluster.await_reply(0, "ACL SETUSER u login=iam", "login= needs version 5").unwrap();
-    cluster.await_reply(0, "NODES RAISE-VERSION 5", "OK").unwrap();
-    cluster.await_reply(0, "ACL SETUSER u login=iam", "OK").unwrap();
-    // Each node writes its audit log asynchronously.
-    let changes = |count| files.events("members-changed", count);
-    assert!((6..30).any(|count| changes(count).iter().any(|line| line["version"] == 5)));
 }

@@ -1,7 +1,11 @@
-//! Tests that cluster directories of earlier releases open with all data and accept writes.
+//! Tests that cluster directories of earlier releases open with all data, raise their cluster
+//! version, and accept writes.
 
 use std::net::SocketAddr;
+use std::ops::Range;
+use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use base::directory::identity::Identity;
 use harness::archive::{Archive, COMMITS};
@@ -10,27 +14,60 @@ use harness::cluster::STEADY_MS;
 use harness::files::copy;
 use harness::server::{binary, ctl};
 use harness::{Cluster, Value};
+use replication::version::Version;
 
 const NODES: usize = 3;
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The release whose clusters need no raise at their start.
+const PREVIOUS: &str = "d9bc6168";
 
 /// Starts all nodes. Returns the leader's address.
 fn start(cluster: &mut Cluster) -> SocketAddr {
-    for place in 0..NODES {
-        cluster.launch_node(place, Command::new(binary().unwrap())).unwrap();
-    }
-    cluster.await_ready().unwrap();
+    launch(cluster, 0..NODES, Path::new("."));
     let leader = cluster.servers[cluster.leader().unwrap()].as_ref().unwrap();
     let mut client = leader.client().unwrap();
     check(&mut client, "DEL leader:probe", Value::Integer(1));
     check(&mut client, "GET expired", Value::Null);
-    leader.address()
+    let address = leader.address();
+    await_raise(cluster);
+    address
 }
 
-/// A stopped cluster with copies of the archive's three directories.
-fn copy_cluster(commit: &str, archive: &Archive) -> Cluster {
+/// A standby names its source by a path that is relative to `folder`.
+fn launch(cluster: &mut Cluster, places: Range<usize>, folder: &Path) {
+    for place in places {
+        let mut command = Command::new(binary().unwrap());
+        command.current_dir(folder);
+        cluster.launch_node(place, command).unwrap();
+    }
+    cluster.await_ready().unwrap();
+}
+
+fn await_raise(cluster: &Cluster) {
+    let line = format!("quoring_cluster_version:{}\r\n", Version::OLDEST_SERVED);
+    for place in (0..NODES).filter(|place| cluster.servers[*place].is_some()) {
+        cluster.await_info(place, |info| info.contains(&line)).unwrap();
+    }
+}
+
+/// Starts all nodes, and kills them when the first group's raise is proposed.
+fn kill_during_raise(cluster: &mut Cluster) {
+    launch(cluster, 0..NODES, Path::new("."));
+    let began = Instant::now();
+    let pause = Duration::from_micros(200);
+    let mut servers = cluster.servers.iter().flatten().cycle();
+    while servers.next().unwrap().await_line("raising the cluster version", pause).is_none() {
+        assert!(began.elapsed() < WAIT_MAX, "no node raises the version");
+    }
+    (0..NODES).for_each(|place| cluster.kill(place).unwrap());
+}
+
+/// A stopped cluster with copies of the three directories in `folder`.
+fn copy_cluster(commit: &str, folder: &Path) -> Cluster {
     let cluster = Cluster::prepare(NODES, &["--election-timeout-ms", STEADY_MS]).unwrap();
     for place in 0..NODES {
-        copy(&archive.path(&format!("node-{}", place + 1)), cluster.directory(place)).unwrap();
+        copy(&folder.join(format!("node-{}", place + 1)), cluster.directory(place)).unwrap();
         // Since 0.2.0 a node refuses a copy of its directory.
         if commit != "553194d" {
             let (is_done, said) = ctl(&[
@@ -69,14 +106,14 @@ fn for_each_release(commits: &[&str], test: impl Fn(&str) + Sync) {
 
 /// One node lacks the last writes. It gets entries that the earlier release wrote.
 #[test]
-fn an_earlier_cluster_opens_whole_and_takes_writes() {
+fn an_earlier_cluster_opens_whole_after_a_kill_during_its_raise() {
     for_each_release(COMMITS, |commit| {
         let archive = Archive::unpack(commit).unwrap();
-        open_and_write(
-            &mut copy_cluster(commit, &archive),
-            &archive,
-            ["before", "writes", "after"],
-        );
+        let mut cluster = copy_cluster(commit, &archive.path(""));
+        if commit != PREVIOUS {
+            kill_during_raise(&mut cluster);
+        }
+        open_and_write(&mut cluster, &archive, ["before", "writes", "after"]);
     });
 }
 
@@ -85,7 +122,7 @@ fn an_earlier_cluster_opens_whole_and_takes_writes() {
 fn earlier_cluster_with_features_keeps_its_data_and_settings() {
     for_each_release(&["ea21a0a", "bdab2cfc", "65366cce", "d9bc6168"], |commit| {
         let archive = Archive::unpack(&format!("{commit}-features")).unwrap();
-        let mut cluster = copy_cluster(commit, &archive);
+        let mut cluster = copy_cluster(commit, &archive.path(""));
         if commit != "ea21a0a" {
             for directory in (0..NODES).map(|place| cluster.directory(place)) {
                 assert_ne!(directory.join("values").read_dir().unwrap().count(), 0);
@@ -100,6 +137,83 @@ fn earlier_cluster_with_features_keeps_its_data_and_settings() {
         }
         for place in 0..NODES {
             cluster.await_reply(place, "CONFIG GET slowlog-max-len", "77").unwrap();
+        }
+    });
+}
+
+/// The commits that have an archive of `tests/directories/layouts.py`.
+const WITH_LAYOUTS: &[&str] = &["312513c", "ea21a0a", "bdab2cfc", "65366cce", "d9bc6168"];
+
+/// Waits until a node gives this reply. With spread leaders, the others redirect the client.
+fn await_at_any(cluster: &Cluster, command: &str, expected: &str) {
+    let began = Instant::now();
+    let mut places = (0..NODES).filter(|place| cluster.servers[*place].is_some()).cycle();
+    loop {
+        let reply = cluster.ask_at(places.next().unwrap(), command).map(|it| it.flat());
+        if reply.as_ref().is_ok_and(|it| it == expected) {
+            return;
+        }
+        assert!(began.elapsed() < WAIT_MAX, "{command}: {reply:?}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn await_values(cluster: &Cluster, value: &str) {
+    (0..40).for_each(|n| await_at_any(cluster, &format!("GET key:{n}"), value));
+}
+
+fn write_values(cluster: &Cluster, value: &str) {
+    (0..40).for_each(|n| await_at_any(cluster, &format!("SET key:{n} {value}"), "OK"));
+}
+
+/// Two nodes are enough for the raise. The third learns of it later, and then replaces one of them.
+#[test]
+fn earlier_spread_cluster_is_raised_by_a_majority() {
+    for_each_release(WITH_LAYOUTS, |commit| {
+        let archive = Archive::unpack(&format!("{commit}-layouts")).unwrap();
+        let mut cluster = copy_cluster(commit, &archive.path("spread"));
+        cluster.more.extend(["--cluster-enabled".into(), "yes".into()]);
+        if commit != PREVIOUS {
+            kill_during_raise(&mut cluster);
+        }
+        launch(&mut cluster, 0..2, Path::new("."));
+        await_values(&cluster, "last");
+        write_values(&cluster, "new");
+        launch(&mut cluster, 2..NODES, Path::new("."));
+        await_raise(&cluster);
+        cluster.stop(0).unwrap();
+        await_values(&cluster, "new");
+        assert!(cluster.ask_at(1, "NODES SHARDS").unwrap().flat().contains("leaders=spread"));
+    });
+}
+
+/// The split may be made or abandoned. Before cluster version 9, that happens before the raise.
+#[test]
+fn earlier_cluster_ends_its_pending_split() {
+    for_each_release(WITH_LAYOUTS, |commit| {
+        let archive = Archive::unpack(&format!("{commit}-layouts")).unwrap();
+        let mut cluster = copy_cluster(commit, &archive.path("splitting"));
+        launch(&mut cluster, 0..NODES, Path::new("."));
+        await_values(&cluster, "last");
+        await_raise(&cluster);
+        write_values(&cluster, "new");
+        await_values(&cluster, "new");
+    });
+}
+
+#[test]
+fn earlier_standby_cluster_follows_on() {
+    for_each_release(&WITH_LAYOUTS[1..], |commit| {
+        let archive = Archive::unpack(&format!("{commit}-layouts")).unwrap();
+        let mut cluster = copy_cluster(commit, &archive.path("standby"));
+        launch(&mut cluster, 0..NODES, &archive.path(""));
+        await_at_any(&cluster, "GET later", "1");
+        await_values(&cluster, "last");
+        await_raise(&cluster);
+        for place in 0..NODES {
+            let info = cluster.ask_at(place, "INFO standby").unwrap().flat();
+            // It has continued from its stored position, without a base backup.
+            assert!(info.contains("standby_shard_loads:0"), "{info}");
         }
     });
 }

@@ -3,7 +3,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use base::config::cluster::Cluster as Named;
@@ -57,7 +56,7 @@ fn a_new_cluster_has_the_newest_version_and_none_goes_beyond_its_programs() {
     let leader = cluster.leader().unwrap();
     (0..3).for_each(|place| cluster.await_links(place).unwrap());
     await_version(&cluster, NEWEST.0);
-    let applies = format!("applies={}-{NEWEST}", Version::OLDEST);
+    let applies = format!("applies=1-{NEWEST}");
     for place in 0..3 {
         let fits = |info: &str| info.matches(&applies).count() == 2;
         cluster.await_info(place, fits).unwrap();
@@ -71,7 +70,7 @@ fn a_new_cluster_has_the_newest_version_and_none_goes_beyond_its_programs() {
     for place in 0..3 {
         let mut client = client(&cluster, place);
         let why = error(&mut client, &format!("NODES RAISE-VERSION {beyond}"));
-        let expected = format!("supports versions {} to {NEWEST}, not {beyond}", Version::OLDEST);
+        let expected = format!("supports versions 1 to {NEWEST}, not {beyond}");
         assert!(why.contains(&expected) && why.contains("Start it with a newer binary"), "{why}");
         let why = error(&mut client, "NODES RAISE-VERSION 1");
         assert!(why.contains(&format!("has version {NEWEST}, which cannot be lowered")), "{why}");
@@ -94,9 +93,8 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
     let id = identity.cluster.to_le_bytes();
     let hello = Hello::new(id, from, to, 0, 1, SHARDS as u16, own);
     let election_timeout_ms = identity.election_timeout_ms as u16;
-    // Fields that the older release lacks are zero.
-    let hello = Hello { election_timeout_ms, epoch: identity.epoch, ..hello };
-    assert_eq!((hello.applied, hello.version), (Versions::UNSAID, Version(1)));
+    let applied = Versions { least: Version(1), most: Version(10) };
+    let hello = Hello { election_timeout_ms, epoch: identity.epoch, applied, ..hello };
     let mut stream = TcpStream::connect(("127.0.0.1", cluster.peer_port(leader))).unwrap();
     stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
     let (kind, nonce) = (Kind::Token, [7; 32]);
@@ -120,8 +118,8 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
     assert_eq!(Hello::decode(&answer).unwrap().version, NEWEST);
     assert_eq!(stream.read(&mut answer).unwrap(), 0, "it is closed then");
     let what = format!(
-        "the cluster has version {NEWEST}, and the binary of node {} supports 1 to 1: \
-         node {} is excluded. Start a binary that supports {NEWEST} there",
+        "the cluster has version {NEWEST}, and the binary of node {} supports 1 to 10: \
+         node {} is excluded. A rolling upgrade must begin at release 0.6.0. Stop all nodes",
         other + 1,
         other + 1
     );
@@ -130,7 +128,7 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
 }
 
 /// A cluster whose directories record no version, as an older release wrote them.
-pub(crate) fn of_the_first_version() -> Cluster {
+fn of_the_first_version() -> Cluster {
     let cluster = Cluster::prepare(3, &[]).unwrap();
     for place in 0..3 {
         let node = place as u64 + 1;
@@ -147,8 +145,6 @@ pub(crate) fn of_the_first_version() -> Cluster {
             ..Identity::default()
         };
         identity.create(cluster.directory(place)).unwrap();
-        let text = std::fs::read_to_string(cluster.directory(place).join("node.toml")).unwrap();
-        assert!(text.contains("format = 4\n") && !text.contains("version"), "{text}");
     }
     cluster
 }
@@ -159,7 +155,7 @@ fn a_version_is_raised_once_all_nodes_are_there_and_stays() {
     (0..3).for_each(|place| cluster.start_node(place).unwrap());
     let leader = cluster.leader().unwrap();
     (0..3).for_each(|place| cluster.await_links(place).unwrap());
-    await_version(&cluster, 1);
+    await_version(&cluster, Version::OLDEST_SERVED.0);
     assert_eq!(cluster.ask("SET before 1").unwrap(), Value::ok());
     // The version that a stopped node supports is unknown.
     let away = (leader + 1) % 3;
@@ -173,10 +169,10 @@ fn a_version_is_raised_once_all_nodes_are_there_and_stays() {
     assert!(why.contains(&unknown), "{why}");
     cluster.start_node(away).unwrap();
     (0..3).for_each(|place| cluster.await_links(place).unwrap());
-    await_version(&cluster, 1);
+    await_version(&cluster, Version::OLDEST_SERVED.0);
     let began = Instant::now();
     loop {
-        match client(&cluster, away).run("NODES RAISE-VERSION 2") {
+        match client(&cluster, away).run("NODES RAISE-VERSION") {
             Ok(Value::Error(why)) if why.starts_with("CLUSTERDOWN ") => {}
             Ok(Value::Error(why)) => assert!(why.contains("; ask "), "{why}"),
             Ok(reply) => break assert_eq!(reply, Value::ok()),
@@ -185,107 +181,16 @@ fn a_version_is_raised_once_all_nodes_are_there_and_stays() {
         }
         assert!(began.elapsed() < WAIT_MAX, "another change never ends");
     }
-    await_version(&cluster, 2);
+    await_version(&cluster, NEWEST.0);
     assert_eq!(cluster.ask("MSET after 2 {b}x 3 {c}x 4").unwrap(), Value::ok());
     cluster.await_equal().unwrap();
     // Restart all nodes from logs and checkpoints that record the version.
     assert!(!matches!(cluster.ask("SAVE").unwrap(), Value::Error(_)));
     (0..3).for_each(|place| cluster.kill(place).unwrap());
     (0..3).for_each(|place| cluster.start_node(place).unwrap());
-    await_version(&cluster, 2);
+    await_version(&cluster, NEWEST.0);
     assert_eq!(cluster.ask("GET before").unwrap(), Value::Bulk(b"1".to_vec()));
     assert_eq!(cluster.ask("GET after").unwrap(), Value::Bulk(b"2".to_vec()));
-}
-
-#[test]
-fn streams_and_deadlines_of_fields_wait_for_version_3() {
-    let mut cluster = of_the_first_version();
-    (0..3).for_each(|place| cluster.start_node(place).unwrap());
-    cluster.ask("HSET h f v").unwrap();
-    let commands = ["XADD a * f v", "XADD b * f v", "HEXPIRE h 900 FIELDS 1 f"];
-    for version in [2, 3] {
-        (0..3).for_each(|place| cluster.await_links(place).unwrap());
-        let leader = cluster.hand_over(cluster.leader().unwrap(), "FAILOVER").unwrap();
-        for command in commands {
-            assert!(refusal(&cluster, command).ends_with("quoring-ctl raise-version"), "{command}");
-        }
-        cluster.await_links(leader).unwrap();
-        let raise = format!("NODES RAISE-VERSION {version}");
-        cluster.await_reply(leader, &raise, "OK").unwrap();
-        await_version(&cluster, version);
-    }
-    for command in commands {
-        assert!(!matches!(cluster.ask(command).unwrap(), Value::Error(_)), "{command}");
-    }
-    cluster.await_equal().unwrap();
-}
-
-/// A binary that supports only cluster version 1.
-pub(crate) fn older() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_older"))
-}
-
-/// A rolling upgrade with one rollback and writes in between: no data is lost, and the old binary
-/// is excluded once the version is raised.
-#[test]
-fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
-    let mut cluster = of_the_first_version();
-    (0..3).for_each(|place| cluster.start_node_by(place, older()).unwrap());
-    let said = cluster.servers[0].as_ref().unwrap().said_at_start();
-    assert!(said.contains("an older binary derived this cluster's id"), "{said}");
-    let mut written = 0;
-    let mut write = |cluster: &Cluster| {
-        for _ in 0..50 {
-            written += 1;
-            let mset = format!("MSET a:{written} x {{b}}{written} y c:{written} z");
-            assert_eq!(cluster.ask(&mset).unwrap(), Value::ok());
-        }
-        written
-    };
-    write(&cluster);
-    let newer = |cluster: &mut Cluster, place: usize| {
-        cluster.stop(place).unwrap();
-        cluster.start_node(place).unwrap();
-        cluster.await_links(place).unwrap();
-    };
-    for place in 0..3 {
-        newer(&mut cluster, place);
-        write(&cluster);
-        // Replication works under both an old and a new leader.
-        cluster.await_equal().unwrap();
-        if place == 2 {
-            break;
-        }
-        let leader = cluster.leader().unwrap();
-        cluster.await_links(leader).unwrap();
-        let why = refusal(&cluster, "NODES RAISE-VERSION 2");
-        assert!(why.contains("supports versions 1 to 1, not 2"), "{why}");
-    }
-    // Until the version is raised, any node can be rolled back.
-    cluster.stop(1).unwrap();
-    cluster.start_node_by(1, older()).unwrap();
-    write(&cluster);
-    newer(&mut cluster, 1);
-    let leader = cluster.leader().unwrap();
-    cluster.await_links(leader).unwrap();
-    await_version(&cluster, 1);
-    // A new leader refuses membership changes at first.
-    cluster.await_reply(leader, "NODES RAISE-VERSION 2", "OK").unwrap();
-    await_version(&cluster, 2);
-    let written = write(&cluster);
-    cluster.await_equal().unwrap();
-    let other = (cluster.leader().unwrap() + 1) % 3;
-    cluster.stop(other).unwrap();
-    cluster.start_node_by(other, older()).unwrap();
-    let server = cluster.servers[other].as_ref().unwrap();
-    let what = "this binary supports 1 to 1: this node is excluded. Start a binary that supports 2";
-    assert!(server.await_line(what, WAIT_MAX).is_some(), "it does not say: {what}");
-    cluster.kill(other).unwrap();
-    cluster.start_node(other).unwrap();
-    for n in 1..=written {
-        let found = cluster.ask(&format!("MGET a:{n} {{b}}{n} c:{n}")).unwrap();
-        assert_eq!(found, Value::Array(["x", "y", "z"].map(Value::bulk).to_vec()), "write {n}");
-    }
 }
 
 /// The joining node learns that the cluster uses no token proofs. Once all nodes are upgraded, they

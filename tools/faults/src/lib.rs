@@ -270,8 +270,8 @@ listed_enum! {
         ReceivedUnchecked,
         /// A received checkpoint that could not be written is retried without backoff.
         SpoiltAtOnce,
-        /// A leader writes its newest formats, regardless of the cluster version.
-        EmitsUnraised,
+        /// A leader serves a group that an earlier release has stored, without raising its version.
+        ServesUnraised,
         /// Links are accepted regardless of supported versions.
         VersionsUnchecked,
         /// WAIT counts followers regardless of their acknowledgements.

@@ -15,9 +15,6 @@ use super::status::Info;
 use crate::ctl::wait::wait_until;
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
-/// A node of release 0.2 does not report whether it is synced. It counts as synced if it lags by at
-/// most this many entries.
-const LAG_MAX: u64 = 64;
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -80,7 +77,7 @@ pub(super) fn obstacle(
         let member = field(line, "node").and_then(|it| members.get(&it.parse::<u64>().ok()?));
         member.is_some_and(|it| it.as_ref().is_err_and(|error| refusal_of(error).is_none()))
     };
-    // A node of release 0.2 advertises no client address.
+    // A node without a known client address cannot be asked.
     let has_address = |line: &str| field(line, "clients").is_some_and(|it| it != "unknown");
     let observed = nodes.lines().map(|line| match has_address(line) && is_silent(line) {
         true => line.replace(" link=up ", " link=unanswered ") + "\n",
@@ -147,8 +144,6 @@ pub(crate) fn find_blocker(nodes: &str, shards: &str, node: u64) -> Option<Strin
 /// Why the node of this NODES line does not count towards a majority.
 pub(super) fn unhealthy_reason(line: Option<&str>) -> Option<&'static str> {
     let field = |name| field(line?, name);
-    let is_close =
-        field("lag").and_then(|lag| lag.parse().ok()).is_some_and(|it: u64| it <= LAG_MAX);
     match field("synced") {
         _ if field("link") == Some("unanswered") => {
             Some("is down, or is not reachable from here (see --node-at)")
@@ -156,7 +151,6 @@ pub(super) fn unhealthy_reason(line: Option<&str>) -> Option<&'static str> {
         _ if field("link") != Some("up") => Some("is down"),
         _ if field("duty") == Some("leaving") => Some("is being removed"),
         Some("yes") => None,
-        None | Some("unknown") if is_close => None,
         _ => Some("is not synced"),
     }
 }

@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use base::config::archive::parse_duration;
-use base::refusal::RefusalKind;
 
 use super::archive::time;
 use super::client::{Server, command};
@@ -90,12 +89,7 @@ pub(super) fn parse(reply: &str) -> impl DoubleEndedIterator<Item = Event> {
 }
 
 fn fetch(server: &Server) -> Result<String> {
-    match command(server, &["NODES", "EVENTS"]) {
-        Err(error) if RefusalKind::UnknownNodesCommand.is_in(&format!("{error:#}")) => {
-            bail!("this cluster records no events: upgrade all nodes, and run raise-version")
-        }
-        reply => reply,
-    }
+    command(server, &["NODES", "EVENTS"])
 }
 
 /// Leaves the member that has answered in front.

@@ -1,6 +1,5 @@
 //! Judges a node by its INFO. `status`, `can-stop` and the console all act on these findings.
 
-use archive::limits::LAG_MS_MAX;
 use base::machine::host::RestartObstacle;
 
 use super::cluster;
@@ -222,7 +221,7 @@ pub(crate) fn database_findings(info: &Info) -> Vec<Finding> {
     [archive_problem(info), gaps, standby_state(info), replica].into_iter().flatten().collect()
 }
 
-/// Why writes are refused, if they are. Older servers do not report it.
+/// Why writes are refused, if they are.
 pub(crate) fn write_refusal(info: &Info) -> Option<Finding> {
     let number = |name| info.number(name).unwrap_or_default();
     let refused = |detail| Some(finding(Problem::WritesRefused, detail));
@@ -263,11 +262,7 @@ pub(crate) fn write_refusal(info: &Info) -> Option<Finding> {
 pub(crate) fn archive_problem(info: &Info) -> Option<Finding> {
     let text = |name| info.text(name).unwrap_or_default();
     let lag = text("archive_lag_seconds");
-    // Older servers do not judge their lag.
-    let is_behind = match info.text("archive_behind") {
-        Ok(flag) => flag == "1",
-        Err(_) => !lag.parse().is_ok_and(|lag_s: u64| lag_s <= LAG_MS_MAX / 1000),
-    };
+    let is_behind = text("archive_behind") == "1";
     Some(match text("archive_status") {
         "" => finding(Problem::NoArchive, "none: there is no continuous backup"),
         "ok" if !is_behind => return None,

@@ -16,8 +16,8 @@ use super::status::Info;
 /// The server's limit for the name of the work.
 const WORK_BYTES_MAX: usize = 1024;
 
-/// The replies of an older server, an older cluster version, and a user without the right.
-const UNAVAILABLE: [&str; 3] = ["ERR unknown command", "ERR LOADING needs version", "NOPERM"];
+/// The replies of Redis, and of a server whose user lacks the right.
+const UNAVAILABLE: [&str; 2] = ["ERR unknown command", "NOPERM"];
 
 /// A process runs one command, and that command opens connections in many places.
 static IS_LOADER: AtomicBool = AtomicBool::new(false);

@@ -217,7 +217,7 @@ pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write
         Ok(text) if !RefusalKind::NoClusterSettings.is_in(&text) => {
             Ok(Some(write!(out, "{}", text.replace('\r', ""))?))
         }
-        _ => Ok((version < Version::SETTINGS.0 || waited >= RETRY_TIMEOUT).then_some(())),
+        _ => Ok((waited >= RETRY_TIMEOUT).then_some(())),
     })?;
     Ok(true)
 }

@@ -86,10 +86,6 @@ pub(super) fn replace_token(
     ensure!(rotation.info.text("quoring_node").is_ok(), "a standalone server has no cluster token");
     rotation.retry(|rotation| {
         let mut links = rotation.connect_all()?;
-        // Probe for support first: an older server's unknown-command error would quote the key.
-        for (node, link) in &mut links {
-            link.ask(&["NODETOKEN", "HELP"]).with_context(|| unsupported(*node))?;
-        }
         let last = links.keys().max().unwrap_or(&0).to_string();
         rotation.run_on_all(&mut links, &[b"NODETOKEN", b"ADD", &key], "accepts the new token")?;
         let commit: [&[u8]; 4] = [b"NODETOKEN", b"COMMIT", &key, last.as_bytes()];
@@ -169,7 +165,9 @@ struct KeyState {
 
 fn key_states(links: &mut BTreeMap<u64, Link>) -> Result<Vec<KeyState>> {
     let state = |(&node, link): (&u64, &mut Link)| {
-        let reply = link.ask(&["ENCRYPTION", "STATUS"]).with_context(|| unsupported(node))?;
+        let reply = link
+            .ask(&["ENCRYPTION", "STATUS"])
+            .with_context(|| format!("node {node} cannot take part"))?;
         let info = Info::parse(&reply.text()?);
         Ok(KeyState {
             node,
@@ -191,10 +189,6 @@ fn check_sources(states: &[KeyState], expected: Option<&str>, has_archive: bool)
         ensure!(offered == wanted, "the key source of node {node} offers {offered}, not {wanted}");
     }
     Ok(())
-}
-
-fn unsupported(node: u64) -> String {
-    format!("node {node} cannot take part")
 }
 
 struct Rotation<'a, W> {

@@ -63,7 +63,6 @@ pub(crate) fn report_missing<'e>(
     Ok(())
 }
 
-/// Version 0.4 does not report it.
 fn may_have_rules(info: &Info) -> bool {
     info.number("timeseries_cross_slot_rules_seen").ok() != Some(0)
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use archive::split::source_count_in;
-use replication::version::Version;
 
 use super::client::{CLOSED, Link, Server, command};
 use super::members::{Addresses, node_of};
@@ -60,10 +59,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             false => why,
         })?;
     }
-    let is_online = info.number("shards").is_ok_and(|it| u64::from(count).is_multiple_of(it))
-        && !info
-            .number("quoring_cluster_version")
-            .is_ok_and(|it| it < Version::ONLINE_SPLITS.0.into());
+    let is_online = info.number("shards").is_ok_and(|it| u64::from(count).is_multiple_of(it));
     // Without Raft, a server shows the request at once, and forgets it at a restart.
     let began = Instant::now();
     let mut was_requested = !has_raft;

@@ -370,7 +370,6 @@ fn fetch_info(server: &Server) -> Result<String> {
     command(server, &["INFO"])
 }
 
-/// Older releases have none of these fields.
 fn encryption(info: &Info) -> String {
     let oldest = info.number("encryption_oldest_data_key_age_seconds");
     let oldest = oldest.map(|age_s| format!("; the oldest is of {} ago", duration(age_s)));

@@ -14,24 +14,15 @@ use super::owner::write_as_owner_of;
 /// A longer file is assumed to be the wrong one.
 const TOKEN_BYTES_MAX: u64 = 4096;
 
-/// `all_newer`: all nodes run releases that prove possession of the token.
 pub fn replace(
     directory: &Path,
     file: Option<&Path>,
-    all_newer: bool,
     key: &KeyFlags,
     out: &mut impl Write,
 ) -> Result<bool> {
     let shown = directory.display();
-    let stored = Identity::load(directory).map_err(|error| anyhow::anyhow!("{error}"))?;
-    if stored.is_grouped() && stored.keys.is_none() && stored.encrypted_keys.is_none() && !all_newer
-    {
-        bail!(
-            "an older binary formed this cluster. Once a node has a new token, nodes with such a \
-             binary cannot connect to it, nor be started with its directory. Only if all nodes \
-             run this binary already, pass --yes-all-nodes-run-this-program"
-        );
-    }
+    // A wrong directory is reported before the token is asked for.
+    Identity::load(directory).map_err(|error| anyhow::anyhow!("{error}"))?;
     let token = read_token(file, "--file")?;
     let keyring = key.unlock(directory)?;
     write_as_owner_of(directory)?;

@@ -3,16 +3,14 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
-use harness::Cluster;
 use harness::cases::converse;
 use harness::site::Site;
 
 use crate::migrate::Migration;
 use crate::redis::Redis;
-use crate::{Target, file_of, payload_of, record_of};
+use crate::{Target, file_of};
 
 const TOO_LARGE: &str = "the dictionary \"large\" (Synonyms and dictionaries are limited to";
-const TOO_OLD: &str = "needs version 9";
 
 /// A key, and then dictionaries as Redis saves them: `small`, and `large` with 10 MB of records.
 fn file(has_large: bool) -> Vec<u8> {
@@ -89,38 +87,14 @@ fn a_new_directory_has_the_dictionaries() {
 }
 
 #[test]
-fn a_cluster_at_version_8_gets_nothing_or_only_what_it_supports() {
-    let (cluster, site) = (Cluster::start_at_version(8, &[]).unwrap(), Site::new().unwrap());
-    let server = cluster.servers[cluster.leader().unwrap()].as_ref().unwrap();
-    let suggestions = record_of(b's', &payload_of("FT.SUGADD k word 1"));
-    let suggestions = file_of(&[&suggestions[..], b"\0\x01k\x01v"].concat());
-    for (name, bytes) in [("d.rdb", file(false)), ("d.aof", aof(false)), ("s.rdb", suggestions)] {
-        let (client, command) = (&mut server.client().unwrap(), format!("import @{name}"));
-        std::fs::write(site.path(name), bytes).unwrap();
-        converse(client, "FLUSHALL => OK");
-        assert!(site.run(server, &command, false).contains(TOO_OLD), "{name}");
-        converse(client, "DBSIZE => 0");
-        site.run(server, &format!("{command} --skip-unsupported"), true);
-        converse(client, "DBSIZE => 1; GET k => v");
-    }
-}
-
-#[test]
 #[ignore = "needs redis-server"]
 fn a_migration_checks_the_dictionaries_of_its_snapshot_first() {
     let (redis, target) = (Redis::start(""), Target::start());
-    let cluster = Cluster::start_at_version(8, &[]).unwrap();
-    let old = cluster.servers[cluster.leader().unwrap()].as_ref().unwrap();
-    for (server, has_large, refusal, words) in
-        [(&target.server, true, TOO_LARGE, "Rod hut"), (old, false, TOO_OLD, "")]
-    {
-        let (from, to) = (source_with(file(has_large), redis.address), server.address());
-        let client = &mut crate::as_loader(server.client().unwrap());
-        converse(client, "FLUSHALL => OK");
-        Migration::start(from, to, "").ends(2, refusal);
-        converse(client, "EXISTS k => 0");
-        let migration = Migration::following(from, to, "--flush-target --skip-unsupported");
-        assert!(migration.log().contains("NOT COPIED: the dictionary"));
-        converse(client, &format!("GET k => v; FT.DICTDUMP small => {words}"));
-    }
+    let (from, to) = (source_with(file(true), redis.address), target.server.address());
+    let client = &mut crate::as_loader(target.server.client().unwrap());
+    Migration::start(from, to, "").ends(2, TOO_LARGE);
+    converse(client, "EXISTS k => 0");
+    let migration = Migration::following(from, to, "--flush-target --skip-unsupported");
+    assert!(migration.log().contains("NOT COPIED: the dictionary"));
+    converse(client, "GET k => v; FT.DICTDUMP small => Rod hut");
 }

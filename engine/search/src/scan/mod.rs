@@ -137,7 +137,7 @@ impl Scan {
         }
     }
 
-    /// Lets the scan sort or reduce its rows. The node that merges them needs cluster version 9.
+    /// Lets the scan sort or reduce its rows.
     pub fn run_first_steps(&mut self, request: &Request) {
         self.steps = ShardSteps::new(request).filter(|_| !self.is_first_pass);
     }

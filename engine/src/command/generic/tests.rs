@@ -201,7 +201,7 @@ fn removal_beyond_an_entry_is_logged_as_one_effect() {
         reference.run(command);
         assert_eq!(contents(fixture.shards()), contents(reference.shards()), "{command}");
         assert!(payload.len() < 50, "{command}");
-        assert_eq!(crate::replay::relay::required_version(payload), 11);
+        assert!(crate::replay::relay::is_readable(payload));
         let shard = fixture.shards().get(0).unwrap();
         assert!(crate::replay::apply::implied_elements(shard, payload) > 200, "{command}");
     }
@@ -237,8 +237,6 @@ fn what_an_entry_has_no_room_for_is_refused_whole() {
     fixture.run("RPUSH {s}one 0 0");
     fixture.run(&format!("RPUSH {{s}}wides {text}{text}"));
     fixture.settings.entry.copied_bytes_max = 2_000;
-    // Later versions log a large removal as one effect.
-    fixture.shards_mut().held_mut().for_each(|shard| shard.cluster_version = 10);
     assert_eq!(fixture.run("COPY {s}text {s}copy"), ":1\r\n", "that has room");
     let refused = "-ERR too much to change at once: ";
     for command in [

@@ -88,16 +88,3 @@ fn hsetex_takes_conditions_on_the_key() {
         ("HSETEX h XX FNX FIELDS 1 b 1", ":1"),
     ]);
 }
-
-#[test]
-fn shard_that_awaits_the_version_gets_no_deadline() {
-    let mut fixture = with_due_field();
-    assert_ne!(fixture.shards().shard_of(b"h"), fixture.shards().shard_of(b"b"));
-    fixture.await_version(b"b");
-    fixture.run("HSETEX b FIELDS 1 f 1");
-    let (get, set) = ("HGETEX b EX 9 FIELDS 1 f", "HSETEX b EX 9 FIELDS 1 f 2");
-    for line in ["HEXPIRE b 9 FIELDS 1 f", get, set, "RENAME h b", "COPY h b REPLACE"] {
-        assert!(fixture.run(line).contains("raise-version"), "{line}");
-    }
-    fixture.check_flat(&[("OBJECT ENCODING b", "listpack"), ("HGETDEL b FIELDS 1 f", "1")]);
-}

@@ -47,7 +47,6 @@ pub(crate) fn mset(call: &mut Call<'_, '_>) -> CommandResult {
             let snapshot = match snapshots.entry(key) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
-                    call.space.require_version(key, TYPE.cluster_version)?;
                     let snapshot = call.space.peek_extension(key, &TYPE)?.map(stored::snapshot);
                     budget.allow(snapshot.as_ref().map_or(0, Document::memory_bytes));
                     entry.insert(snapshot)

@@ -9,9 +9,9 @@ use crate::args::Args;
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::series::editing;
 use crate::keyspace::{Missing, Space};
+use crate::types::series::TYPE;
 use crate::types::series::data::Series;
 use crate::types::series::stats::Sample;
-use crate::types::series::{TYPE, edits};
 
 /// The reply for each sample.
 type Results = [Result<i64, CommandError>];
@@ -21,10 +21,9 @@ type Deferred = Vec<(Sample, usize)>;
 
 /// The order of the keys matters only if a rule feeds one of them.
 pub(crate) fn is_possible(space: &mut Space<'_>, args: Args<'_>) -> bool {
-    args.iter_from(1).step_by(3).all(|key| {
-        space.require_version(key, edits::MERGE_VERSION).is_ok()
-            && series_at(space, key).is_none_or(|series| series.details().source.is_none())
-    })
+    args.iter_from(1)
+        .step_by(3)
+        .all(|key| series_at(space, key).is_none_or(|series| series.details().source.is_none()))
 }
 
 pub(super) fn add_all(space: &mut Space<'_>, args: Args<'_>) -> Vec<Result<i64, CommandError>> {
@@ -100,7 +99,7 @@ fn merge_at_once(
     rules.iter().try_for_each(|rule| space.check_room(&rule.destination, bytes))?;
     compaction::prepare(space, key, (0, 0), false)?;
     let outputs = space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
-        editing::put_all(editor, &samples, true);
+        editing::put_all(editor, &samples);
         Ok((!changed.is_empty()).then(|| late::update_rules(editor, &changed, &[], None)))
     })?;
     compaction::deliver(space, key, outputs.flatten().unwrap_or_default());

@@ -241,13 +241,12 @@ pub fn deliver(space: &mut Space<'_>, source: &[u8], outputs: Outputs) {
             edit(space, source, |editor| _ = unlink(editor, &key));
             continue;
         }
-        let may_merge = space.require_version(&key, edits::MERGE_VERSION).is_ok();
         edit(space, &key, |editor| {
             let (series, horizon) = (Series::of(editor), Series::of(editor).horizon());
             match &output {
                 Output::Put(all) => {
                     let kept = &all[all.partition_point(|it| it.time < horizon)..];
-                    editing::put_all(editor, kept, may_merge)
+                    editing::put_all(editor, kept)
                 }
                 Output::Adjust(adjustment) if adjustment.time < horizon => {}
                 &Output::Adjust(adjustment @ Adjustment { time, .. }) => {

@@ -33,13 +33,12 @@ pub(crate) fn alter(call: &mut Call<'_, '_>) -> CommandResult {
     let (options, details) = parse_settings(&words, (series.options, series.details().clone()))?;
     let options = Options { is_compressed: series.options.is_compressed, ..options };
     call.bound.admit(series.chunk_count())?;
-    let may_record = call.space.require_version(key, edits::MERGE_VERSION).is_ok();
     call.space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
         let edit = edits::configuration(options, &details);
         editor.check_room(edit.len())?;
-        editing::delete_expired(editor, may_record);
+        editing::delete_expired(editor, true);
         editor.edit(&edit);
-        editing::delete_expired(editor, may_record);
+        editing::delete_expired(editor, true);
         Ok(())
     })?;
     call.reply.ok();
@@ -150,12 +149,11 @@ pub(crate) fn delete(call: &mut Call<'_, '_>) -> CommandResult {
     )?;
     let times = (range.from.max(horizon), range.to);
     bound.admit(compaction::prepare(space, key, times, true)?)?;
-    let may_record = space.require_version(key, edits::MERGE_VERSION).is_ok();
     let mut outputs = Outputs::new();
     let count = space.edit_extension(key, &TYPE, Missing::Skip, |editor| {
         let count = Series::of(editor).count_between(times);
         if count > 0 {
-            editing::delete_expired(editor, may_record);
+            editing::delete_expired(editor, true);
             editing::delete(editor, times);
             outputs = late::update_rules(editor, &[times], &[], Some(complete_from));
         }

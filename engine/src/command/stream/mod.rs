@@ -30,9 +30,6 @@ fn update<R>(
     missing: Missing,
     change: impl FnOnce(&mut StreamUpdate<'_>) -> Result<R, CommandError>,
 ) -> Result<Option<R>, CommandError> {
-    if missing == Missing::Create {
-        space.check_version(key)?;
-    }
     space.update(key, missing, change)?.transpose()
 }
 

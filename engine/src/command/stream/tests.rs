@@ -72,17 +72,6 @@ fn idempotent_ids_hold_within_their_bounds() {
 }
 
 #[test]
-fn shard_that_awaits_the_version_gets_no_stream() {
-    let mut fixture = with_group(1);
-    assert_ne!(fixture.shards().shard_of(b"s"), fixture.shards().shard_of(b"a"));
-    fixture.await_version(b"a");
-    for line in ["XADD a * f v", "XGROUP CREATE a g $ MKSTREAM", "COPY s a", "RENAME s a"] {
-        assert!(fixture.run(line).contains("raise-version"), "{line}");
-    }
-    fixture.check_flat(&[("EXISTS a", ":0"), ("XLEN s", ":1")]);
-}
-
-#[test]
 fn delivery_ends_early_when_the_log_entry_is_full() {
     let mut fixture = with_group(100);
     fixture.settings.entry.copied_bytes_max = 300;

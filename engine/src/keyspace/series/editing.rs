@@ -1,10 +1,8 @@
 //! Changes the samples of a series in the keyspace, and logs each change as an edit.
 
 use crate::keyspace::editor::Editor;
-use crate::keyspace::{Space, Value};
-use crate::types::series::TYPE;
 use crate::types::series::data::Series;
-use crate::types::series::edits::{DELETE, MERGE, MERGE_VERSION, PUT, expiry};
+use crate::types::series::edits::{DELETE, MERGE, PUT, expiry};
 use crate::types::series::stats::Sample;
 use crate::value::stream::Element;
 
@@ -14,10 +12,9 @@ pub(crate) fn put(editor: &mut Editor<'_, '_>, sample: Sample) {
     editor.edit_with(&[&edit], |value, _| value.with_object(|it: &mut Series| it.put(sample)));
 }
 
-/// Puts samples in ascending order. With `may_merge` they are one edit, which rewrites each chunk
-/// once.
-pub(crate) fn put_all(editor: &mut Editor<'_, '_>, samples: &[Sample], may_merge: bool) {
-    if samples.len() < 2 || !may_merge {
+/// Puts samples in ascending order. They are one edit, which rewrites each chunk once.
+pub(crate) fn put_all(editor: &mut Editor<'_, '_>, samples: &[Sample]) {
+    if samples.len() < 2 {
         return samples.iter().for_each(|sample| put(editor, *sample));
     }
     let bytes = Vec::from_iter(samples.iter().flat_map(|sample| sample.to_bytes()));
@@ -35,26 +32,16 @@ pub(crate) fn delete(editor: &mut Editor<'_, '_>, (from, to): (i64, i64)) {
 }
 
 /// Deletes what retention hides. Call before a change that would reveal it.
-/// With `may_record`, a series with rules remembers up to when its samples have expired.
-pub(crate) fn delete_expired(editor: &mut Editor<'_, '_>, may_record: bool) {
+/// With `records_expiry`, a series with rules remembers up to when its samples have expired.
+pub(crate) fn delete_expired(editor: &mut Editor<'_, '_>, records_expiry: bool) {
     let series = Series::of(editor);
     let horizon = series.horizon();
-    if may_record
+    if records_expiry
         && !series.details().rules.is_empty()
         && let Some(last) = series.last_expired()
     {
         editor.edit(&expiry(last.time + 1));
     } else if horizon > 0 {
         delete(editor, (0, horizon - 1));
-    }
-}
-
-/// Drops a restored series' record of expired samples, unless all nodes can apply it.
-pub(crate) fn fit_version(space: &mut Space<'_>, key: &[u8], value: &mut Value) {
-    if let Value::Extension(value) = value
-        && value.kind().id == TYPE.id
-        && space.require_version(key, MERGE_VERSION).is_err()
-    {
-        value.with_object(|series: &mut Series| series.set_expired_before(0));
     }
 }

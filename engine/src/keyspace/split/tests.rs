@@ -69,7 +69,6 @@ fn commands_and_expiry_are_unaffected_by_dividing_merging_and_splitting() {
 fn scan_returns_every_key_across_a_split() {
     for split_step in [0, 3, 9] {
         let mut fixture = Fixture::new(2);
-        fixture.shards_mut().has_slot_cursors = true;
         fill(&mut fixture, 5000);
         let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
         let last_step = (0..1000).find(|step| {

@@ -18,7 +18,6 @@ pub static TYPE: ValueType = ValueType {
     id: 2,
     name: "MBbloom--",
     module: ("bf", 20802),
-    cluster_version: 8,
     category: "bloom",
     group: "bf",
     event_class: Classes::MODULE,

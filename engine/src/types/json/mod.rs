@@ -18,7 +18,6 @@ pub static TYPE: ValueType = ValueType {
     id: 1,
     name: "ReJSON-RL",
     module: ("ReJSON", 20803),
-    cluster_version: 8,
     category: "json",
     group: "json",
     event_class: Classes::MODULE,

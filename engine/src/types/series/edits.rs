@@ -17,9 +17,6 @@ const CHUNK: u8 = 5;
 pub(crate) const MERGE: u8 = 6;
 const EXPIRE: u8 = 7;
 
-/// The cluster version from which all nodes can apply `MERGE` and `EXPIRE`.
-pub(crate) const MERGE_VERSION: u16 = 10;
-
 /// The states of a rule. The last has the sums of differences in fields that a variance ignores,
 /// and earlier releases take it for `OMITS_LAST`.
 const UNOPENED: u64 = 0;
@@ -64,19 +61,9 @@ pub fn describe(mut edit: &[u8]) -> Option<Change> {
     }
 }
 
-/// The least cluster version whose nodes can all apply an edit.
-pub(crate) fn required_version(edit: &[u8]) -> u16 {
-    if matches!(edit, [MERGE | EXPIRE, ..]) { MERGE_VERSION } else { TYPE.cluster_version }
-}
-
 /// The edits of an image, after the type's id.
 pub(crate) fn edits_in(mut image: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || <&[u8]>::take(&mut image))
-}
-
-/// As [`required_version`] for all of those.
-pub(crate) fn image_version(image: &[u8]) -> u16 {
-    edits_in(image).map(required_version).fold(TYPE.cluster_version, u16::max)
 }
 
 /// At most so many chunks are decoded or rewritten by an edit of a series with `chunk_count` sealed

@@ -19,8 +19,8 @@ pub(crate) mod stats;
 mod tests;
 
 pub(crate) use data::Series;
+pub(crate) use edits::changes_labels_or_rules;
 pub use edits::{Change, describe};
-pub(crate) use edits::{changes_labels_or_rules, image_version, required_version};
 
 use super::ValueType;
 use crate::classes::Classes;
@@ -37,7 +37,6 @@ pub static TYPE: ValueType = ValueType {
     id: 8,
     name: "TSDB-TYPE",
     module: ("timeseries", 81000),
-    cluster_version: 9,
     category: "timeseries",
     group: "timeseries",
     event_class: Classes::MODULE,

@@ -349,15 +349,11 @@ fn a_batch_equals_its_samples_one_by_one() {
 }
 
 #[test]
-fn late_samples_are_logged_as_one_edit_once_all_nodes_can_apply_it() {
+fn late_samples_are_logged_as_one_edit() {
     let words = String::from_iter((0..500).map(|time| format!(" a {time} 1")));
-    let [single, merged] = [9, 10].map(|version| {
-        let mut fixture = Fixture::new(1);
-        fixture.shards_mut().held_mut().for_each(|shard| shard.cluster_version = version);
-        run_all(&mut fixture, "TS.ADD a 1000 1");
-        fixture.logged_bytes(&format!("TS.MADD{words}"))
-    });
-    assert!(merged < 500 * Sample::BYTES + 50 && single > 500 * (Sample::BYTES + 4));
+    let mut fixture = Fixture::new(1);
+    run_all(&mut fixture, "TS.ADD a 1000 1");
+    assert!(fixture.logged_bytes(&format!("TS.MADD{words}")) < 500 * Sample::BYTES + 50);
 }
 
 #[test]

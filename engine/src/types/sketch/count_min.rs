@@ -11,7 +11,6 @@ pub static TYPE: ValueType = ValueType {
     id: 5,
     name: "CMSk-TYPE",
     module: bloom::TYPE.module,
-    cluster_version: 9,
     category: "cms",
     group: "cms",
     event_class: Classes::MODULE,

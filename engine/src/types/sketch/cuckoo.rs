@@ -12,7 +12,6 @@ pub static TYPE: ValueType = ValueType {
     id: 4,
     name: "MBbloomCF",
     module: bloom::TYPE.module,
-    cluster_version: 9,
     category: "cuckoo",
     group: "cf",
     event_class: Classes::MODULE,

@@ -12,7 +12,6 @@ pub static TYPE: ValueType = ValueType {
     id: 6,
     name: "TopK-TYPE",
     module: bloom::TYPE.module,
-    cluster_version: 9,
     category: "topk",
     group: "topk",
     event_class: Classes::MODULE,

@@ -19,7 +19,6 @@ pub static TYPE: ValueType = ValueType {
     id: 3,
     name: "trietype0",
     module: MODULE,
-    cluster_version: 9,
     category: "search",
     group: "suggestion",
     event_class: Classes::MODULE,

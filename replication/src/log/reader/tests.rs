@@ -13,7 +13,6 @@ use crate::log::limits::SEGMENT_BYTES_MIN;
 use crate::log::{
     FollowerRetention, LogOperation, LogWriter, Readable, SegmentSource, Tail, recover,
 };
-use crate::version::Version;
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 5, node: 6, core: 7 };
 const SHARD: ShardId = ShardId(2);
@@ -40,8 +39,7 @@ impl Written {
     }
 
     fn add(&mut self, shard: ShardId, index: u64, term: u64, bytes: usize) {
-        let payload =
-            encode_entry(None, (Index(index), Index(0)), &vec![term as u8; bytes], Version(1));
+        let payload = encode_entry(None, (Index(index), Index(0)), &vec![term as u8; bytes]);
         let index = Index(index);
         let term = Term(term);
         let kind = EntryKind::Data;

@@ -9,7 +9,7 @@
 //! A stamp identifies a shard's position and changes with each batch. A token marks a planned
 //! switch in the logs. A seal is the object that a forced promotion leaves in the source.
 
-use engine::replay::relay::required_version;
+use engine::replay::relay::is_readable;
 use engine::settings::EntryLimits;
 use engine::system::Records;
 use faults::Fault;
@@ -83,8 +83,6 @@ pub struct Output {
 #[derive(Default)]
 pub struct Follower {
     pub seal: Option<Seal>,
-    /// The lowest cluster version of the shards. `None` outside a cluster.
-    pub cluster_version: Option<u16>,
     /// All shards of the last step wait at a split of the source, into this many.
     pub wanted_shards: Option<u16>,
     /// With little memory: the size at which a step ends. Twice as much is read ahead.
@@ -92,8 +90,8 @@ pub struct Follower {
     /// The local time, if [`Input::until_ms`] follows from a delay.
     pub now_ms: Option<i64>,
     sightings: Sightings,
-    /// The version that the next batches need, as long as the role is this one.
-    awaited: Option<(u16, Standby)>,
+    /// The role in which the next batches were found to have a newer format.
+    blocked_role: Option<Standby>,
     /// The shards and their stamps after the last step's batches.
     expected: Vec<(u16, u64)>,
     reader: Option<Reader>,
@@ -106,7 +104,7 @@ pub struct Follower {
 
 impl Follower {
     pub fn step(&mut self, store: Result<&dyn ObjectStore>, input: &Input) -> Output {
-        if let Some(error) = self.version_error(input) {
+        if let Some(error) = self.format_error(input) {
             return error;
         }
         let new_lane = |it: &ShardState| Lane::new(it.shard, it.progress, input.nonce);
@@ -147,23 +145,16 @@ impl Follower {
         {
             return Output { error: Some(too_long(oversized.payload.len())), ..Output::default() };
         }
-        let required = output.batches.iter().map(|it| required_version(&it.payload)).max();
-        self.awaited = required.map(|version| (version, input.role.clone()));
-        self.version_error(input).unwrap_or(output)
+        let has_newer_format = !output.batches.iter().all(|it| is_readable(&it.payload));
+        self.blocked_role = has_newer_format.then(|| input.role.clone());
+        self.format_error(input).unwrap_or(output)
     }
 
-    /// A format that some node may lack must not enter the log. The standby waits before it,
+    /// A format that this binary lacks must not enter the log. The standby waits before it,
     /// without reading the store again.
-    fn version_error(&self, input: &Input) -> Option<Output> {
-        let (required, _) = self.awaited.as_ref().filter(|(_, role)| *role == input.role)?;
-        let error = match (*required, self.cluster_version) {
-            (u16::MAX, _) => format!("the source has data of a newer format. {UPGRADE}"),
-            (required, Some(own)) if required > own => format!(
-                "the source has data of cluster version {required}, and the standby has version \
-                 {own}. Upgrade all its nodes, then run quoring-ctl raise-version there"
-            ),
-            _ => return None,
-        };
+    fn format_error(&self, input: &Input) -> Option<Output> {
+        self.blocked_role.as_ref().filter(|role| **role == input.role)?;
+        let error = format!("the source has data of a newer format. {UPGRADE}");
         Some(Output { error: Some(error), ..Output::default() })
     }
 

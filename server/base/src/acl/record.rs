@@ -2,7 +2,6 @@
 
 use engine::system::Edit;
 
-use super::method::Method;
 use super::password::Hash;
 use super::selector::ParseOptions;
 use super::user::{User, words_of};
@@ -31,12 +30,6 @@ impl Record {
     /// The generation in the record of a deleted user.
     pub fn deletion_in(bytes: &[u8]) -> Option<u64> {
         str::from_utf8(bytes.strip_suffix(b" 0 -")?).ok()?.parse().ok()
-    }
-
-    /// Whether older versions would not understand this edit.
-    pub fn has_login_rule((name, bytes): &Edit) -> bool {
-        let user = bytes.as_ref().and_then(|bytes| Record::decode(name, bytes).user);
-        user.is_some_and(|user| user.method != Method::Unset)
     }
 
     pub fn encode(&self) -> Vec<u8> {

@@ -31,7 +31,7 @@ impl Config {
         if self.is_tls_only() { self.tls.port } else { self.port }
     }
 
-    /// Describes the encryption of peer links. Links to older versions are unencrypted.
+    /// Describes the encryption of peer links.
     pub fn link_protection(&self) -> &'static str {
         match self.tls.settings.covers_nodes() {
             true => "TLS, with certificates",

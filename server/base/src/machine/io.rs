@@ -195,11 +195,6 @@ pub trait Machine {
     /// The socket of a [`MovedClient`] has arrived. Takes the place of [`Input::Accepted`].
     fn on_client_moved(&mut self, _conn: ConnId, _client_id: u64) {}
 
-    /// Whether a peer connection skips TLS. Called right after its [`Input::Connected`].
-    fn stays_plain(&self, _conn: ConnId) -> bool {
-        false
-    }
-
     /// A connection with another node is encrypted. Called before its first bytes, and again on the
     /// core that it is handed over to.
     fn on_secured(&mut self, _conn: ConnId, _channel: Channel) {}

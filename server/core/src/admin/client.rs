@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use engine::args::Args;
 use engine::number::parse_i64;
 use engine::reply::Protocol;
-use replication::version::Version;
 
 use super::pause::client_pause;
 use crate::clients::Clients;
@@ -72,7 +71,7 @@ pub(crate) fn client_command(
         "kill" => client_kill(context, fan_outs, connection, args),
         "no-evict" => set_client_flag(connection, args, SessionFlag::NoEvict),
         "no-touch" => set_client_flag(connection, args, SessionFlag::NoTouch),
-        "rollback" => client_rollback(context, replication, connection, args),
+        "rollback" => set_client_flag(connection, args, SessionFlag::RollsBack),
         "reply" => client_reply(connection, args),
         "unblock" => client_unblock(fan_outs, connection, args),
         // Otherwise clients get the unknown-subcommand error, as from Redis.
@@ -97,20 +96,6 @@ fn set_client_flag(connection: &mut Connection, args: Args<'_>, flag: SessionFla
     }
     connection.change_session(SessionChange::Flag(flag, on));
     connection.reply_ok();
-}
-
-fn client_rollback(
-    context: &Context,
-    replication: &Replication,
-    connection: &mut Connection,
-    args: Args<'_>,
-) {
-    // An older leader would ignore the flag.
-    if context.config.has_port_for_nodes() && replication.roster().version < Version::ROLLBACK {
-        return connection
-            .reply(|it| it.error(engine::error::version_not_raised(Version::ROLLBACK.0).0));
-    }
-    set_client_flag(connection, args, SessionFlag::RollsBack)
 }
 
 fn client_reply(connection: &mut Connection, args: Args<'_>) {

@@ -78,9 +78,6 @@ fn failover(context: &mut Context, replication: &mut Replication, args: Args<'_>
             "ERR This node is drained or removed, and may not lead"
         }
         None => "ERR Master is down or failed. A majority elects the next one by itself",
-        Some(leader) if replication.membership.endpoint(context, leader).is_none() => {
-            "ERR The leader runs an older binary. Send FAILOVER to it"
-        }
         Some(leader) => {
             replication.request_handover(context, leader, true);
             return Ok(());

@@ -27,8 +27,6 @@ pub(crate) fn config_command(
     args: Args<'_>,
     in_exec: bool,
 ) {
-    let is_cluster_wide =
-        replication.shares_settings(context) || !context.config.has_port_for_nodes();
     let may_be_revoked = !replication.has_current_users(context)
         && replication.outdated_users_error(context).is_some();
     match subcommand {
@@ -38,8 +36,8 @@ pub(crate) fn config_command(
                 "this node has no leader to confirm its users. Restart it with that setting";
             reply_set_error(connection, LOCAL_SETTINGS, reason)
         }
-        "set" => config_set(context, fan_outs, connection, args, (is_cluster_wide, in_exec)),
-        "reset" => match config_reset(args, is_cluster_wide) {
+        "set" => config_set(context, fan_outs, connection, args, in_exec),
+        "reset" => match config_reset(args) {
             Ok(change) => {
                 audit_admin_command(context, connection, args.iter_from(0));
                 fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::Outcome);
@@ -91,7 +89,7 @@ fn config_set(
     fan_outs: &mut FanOuts,
     connection: &mut Connection,
     args: Args<'_>,
-    (is_cluster_wide, in_exec): (bool, bool),
+    in_exec: bool,
 ) {
     if !args.len().is_multiple_of(2) {
         let error = engine::error::wrong_arity("config|set");
@@ -133,9 +131,8 @@ fn config_set(
     let is_standalone = !context.config.has_port_for_nodes();
     for (name, value) in changes {
         context.audit_client("setting-changed", connection, |line| line.text("name", &name));
-        let setting = settings::find_cluster_row(&name).filter(|setting| {
-            is_cluster_wide && setting.is_changeable() && !candidate.is_local(setting.name)
-        });
+        let setting = settings::find_cluster_row(&name)
+            .filter(|setting| setting.is_changeable() && !candidate.is_local(setting.name));
         change.cluster.extend(
             setting.map(|setting| (setting.name.into(), Some(setting.shared_value(&candidate)))),
         );
@@ -154,14 +151,7 @@ fn config_set(
     fan_outs.ask(CoreRequest::Settings(change.local), ReplyKind::Ok);
 }
 
-fn config_reset(args: Args<'_>, is_cluster_wide: bool) -> Result<SettingsChange, String> {
-    if !is_cluster_wide {
-        return Err(
-            "ERR CONFIG RESET needs version 8 of the cluster. Until then a restart resets \
-                    all settings"
-                .into(),
-        );
-    }
+fn config_reset(args: Args<'_>) -> Result<SettingsChange, String> {
     let reset = |arg: &[u8]| match settings::find_cluster_row(&String::from_utf8_lossy(arg)) {
         Some(setting) => Ok((setting.name.into(), None)),
         None => {

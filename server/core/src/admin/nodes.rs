@@ -119,11 +119,7 @@ pub(crate) fn describe_nodes(
             true => local_link_protection(context),
             false => replication.links.protection_of(node),
         };
-        let synced = match replication.links.applied_by(node) {
-            _ if groups.synced.contains(&node) => "yes",
-            Some(applied) if applied.most < Version::SETTINGS => "unknown",
-            _ => "no",
-        };
+        let synced = if groups.synced.contains(&node) { "yes" } else { "no" };
         text += &format!(
             "node={number} address={address} role={role} duty={duty} leads={leads} \
              link={link} lag={lag} applies={applies} protection={protection} \

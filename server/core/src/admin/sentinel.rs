@@ -105,7 +105,7 @@ pub(crate) fn publish_switch_master(
     (former, new): (NodeId, NodeId),
 ) {
     let Some(new) = replication.membership.endpoint(context, new) else { return };
-    // The former leader may be removed by now, or run an older binary.
+    // The former leader may be removed by now.
     let former = replication.membership.endpoint(context, former).unwrap_or_else(|| new.clone());
     let name = &context.config.discovery.master_name;
     let mut notified = Vec::new();

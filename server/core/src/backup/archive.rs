@@ -32,7 +32,6 @@ pub(super) const NOT_SERVING: &str = RefusalKind::CutNeedsLeader.text();
 const RELOCATED: &str = "no cut: the archive's location has changed";
 pub(super) const LOG_FULL: &str = "no cut: the log refuses writes";
 pub(super) const SCRIPT_BUSY: &str = "no cut: a long script holds a shard";
-const VERSION_TOO_OLD: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
 
 #[cold]
 pub(crate) fn drive(core: &mut Core) {
@@ -216,18 +215,9 @@ fn start_restore_rehearsal(core: &mut Core) {
 #[cold]
 pub(crate) fn on_cut_shards(core: &mut Core, loan: Loan, gather: &Gather) {
     core.checkpoints.archiving.due_ns = 0;
-    let blocker = match () {
-        () if gather.is_turned_back || !core.replication.may_expire_and_evict(&core.context) => {
-            Some(NOT_SERVING)
-        }
-        () if loan.iter().next().is_some_and(|first| first.system.awaits_version) => {
-            Some(VERSION_TOO_OLD)
-        }
-        () => None,
-    };
-    if let Some(reason) = blocker {
+    if gather.is_turned_back || !core.replication.may_expire_and_evict(&core.context) {
         core.return_loan(loan);
-        return skip_cut(core, reason);
+        return skip_cut(core, NOT_SERVING);
     }
     let mut requester = None;
     core.run_trip(loan, |Core { context, store, checkpoints, .. }, held| {

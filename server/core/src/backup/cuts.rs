@@ -15,7 +15,6 @@ use engine::system::SYSTEM_SHARD;
 use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
-use replication::version::Version;
 
 use super::archive::{LOG_FULL, NOT_SERVING, SCRIPT_BUSY, skip_cut};
 use crate::checkpoint::cutting::{CutAttempt, CutParticipation, UnloggedCuts, max_cut_gap_ns};
@@ -249,9 +248,8 @@ fn finish(core: &mut Core) {
     let enough = (0..doublings).find(|it| u64::from(hold_ms(*it)) > took_ms);
     archiving.cutting.late_count = enough.unwrap_or(doublings);
     archiving.due_ns = 0;
-    let is_logged = core.replication.replicas.get(SYSTEM_SHARD).is_some_and(|it| {
-        it.group.version() >= Version::LOGGED_CUTS && !Fault::CutsUnlogged.is_injected()
-    });
+    let is_logged =
+        core.replication.replicas.get(SYSTEM_SHARD).is_some() && !Fault::CutsUnlogged.is_injected();
     let changes = notes.iter().fold(0, |sum, note| match is_logged && note.shard == SYSTEM_SHARD {
         true => archiving.unlogged.noted_changes.wrapping_add(sum),
         false => note.index.wrapping_add(sum),

@@ -9,7 +9,6 @@
 use archive::limits::{FAILED_STEPS_MAX, FINAL_CUT_LEASE_NS, FINAL_CUT_NS_MAX, FINAL_CUT_TICK_NS};
 use faults::Fault;
 use replication::group::NodeId;
-use replication::version::Version;
 
 use super::archive::broadcast;
 use super::cuts;
@@ -102,9 +101,7 @@ fn announce_shutdown(core: &mut Core) {
 }
 
 fn may_announce(Core { replication, .. }: &Core) -> bool {
-    replication.replicas.is_grouped()
-        && replication.roster().version >= Version::SETTINGS
-        && !replication.membership.is_excluded()
+    replication.replicas.is_grouped() && !replication.membership.is_excluded()
 }
 
 /// Whether each shard has a majority among the nodes that are up and whose stage `counts`.

@@ -17,7 +17,6 @@ use engine::error::{CommandError, CommandResult};
 use engine::reply::Reply;
 use engine::system::{SYSTEM_SHARD, Section};
 use faults::Fault;
-use replication::version::Version;
 
 use super::standby;
 use crate::admin::loading::LOADING_ERROR;
@@ -119,7 +118,6 @@ fn store_role(core: &mut Core, role: &Role) {
         && !replication.handover.holds_writes_for_final_cut()
         && store.log_full_error().is_none()
         && let Some(shard_data) = store.shards.get_mut(SYSTEM_SHARD.into())
-        && shard_data.cluster_version >= Version::SETTINGS.0
         && Role::of(shard_data.system.records()) == Role::of(&context.system.released)
         && shard_data.edit_system(&context.settings, Section::Settings, vec![role.edit()]).is_ok()
     {
@@ -152,13 +150,7 @@ fn standby_set(core: &mut Core, json: &[u8]) -> CommandResult {
         .map_err(|_| CommandError::new("ERR Invalid role. Use quoring-ctl promote or follow"))?;
     let stored = Role::of(core.context.system.records());
     let role = stored.as_ref().unwrap_or(&core.context.system.role).next(requested.mode);
-    let version =
-        core.store.shards.get(SYSTEM_SHARD.into()).map(|shard_data| shard_data.cluster_version);
-    if version < Some(Version::SETTINGS.0) {
-        return Err(CommandError::new(
-            "ERR A standby needs version 8 of the cluster. Run quoring-ctl raise-version",
-        ));
-    } else if role.revision != requested.revision {
+    if role.revision != requested.revision {
         return Err(CommandError::new("TRYAGAIN The role has changed meanwhile"));
     }
     system::edit(core, Section::Settings, vec![role.edit()])?;

@@ -76,11 +76,6 @@ pub(crate) fn on_step_done(core: &mut Core, mut step: Box<base::directory::order
 /// Asks for a split, unless one is under way. Also fails with the reason why the last one did.
 fn split_like_source(core: &mut Core, count: u16) -> Result<(), String> {
     let replication = &core.replication;
-    if replication.replicas.is_grouped()
-        && replication.roster().version < replication::version::Version::ONLINE_SPLITS
-    {
-        return Err("run quoring-ctl raise-version there".into());
-    }
     if !replication.serves(0) || replication.split.wake_ns.is_some() {
         return Ok(());
     }
@@ -184,7 +179,6 @@ fn advance_shard(
             if is_committed && shard == 0 {
                 standby.system_records = shard_data.system.records().clone();
             }
-            report.note_version(replication.replicas.get(shard).map(|it| it.group.version().0));
             report.leader_shards.extend(is_committed.then_some(state));
             return is_committed;
         }

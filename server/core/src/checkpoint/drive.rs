@@ -153,9 +153,6 @@ impl Checkpoints {
                 None => return false,
             },
         };
-        if let Some(group) = group.filter(|_| data.has_value_files()) {
-            data.cluster_version = data.cluster_version.min(group.version().0);
-        }
         let may_flush =
             context.settings.tiering.writable_store().is_some() && !context.lifecycle.is_draining();
         if may_flush && !data.flush_values() {

@@ -3,8 +3,7 @@
 use base::loading::{RECORD, unfinished_work};
 use engine::args::Args;
 use engine::error::{CommandError, CommandResult};
-use engine::system::{SYSTEM_SHARD, Section};
-use replication::version::Version;
+use engine::system::Section;
 
 use super::{Core, system};
 use crate::connection::Connection;
@@ -44,15 +43,10 @@ fn store_work(core: &mut Core, work: Option<&[u8]>) -> CommandResult {
 
 fn check_beginning(core: &Core, work: &[u8]) -> CommandResult {
     let is_printable = work.iter().all(|byte| (b' '..=b'~').contains(byte));
-    let version = core.store.shards.get(SYSTEM_SHARD.into()).map(|shard| shard.cluster_version);
     if !(1..=WORK_BYTES_MAX).contains(&work.len()) || !is_printable {
         Err(CommandError::new("ERR The work must be named by 1 to 1024 printable characters"))
     } else if core.context.pause.is_read_only() {
         Err(CommandError::new(READ_ONLY))
-    } else if version < Some(Version::LOADING.0) {
-        Err(CommandError::new(
-            "ERR LOADING needs version 11 of the cluster. Run quoring-ctl raise-version",
-        ))
     } else {
         Ok(())
     }

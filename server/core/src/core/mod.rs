@@ -192,7 +192,7 @@ impl Core {
         self.replication.growth.start_growth(&mut self.context, request, requester);
     }
 
-    /// Asks for commit notices from the start, as earlier releases did. For simulations.
+    /// Asks for commit notices from the start. For simulations.
     pub fn assume_readers(&mut self) {
         self.context.has_readers = true;
     }

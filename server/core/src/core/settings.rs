@@ -8,7 +8,6 @@ use base::config::shared::{Order, RECORD, display_value};
 use base::machine::io::Output;
 use engine::system::{SYSTEM_SHARD, Section};
 use engine::tier::Mode;
-use replication::version::Version;
 
 use super::Core;
 use crate::checkpoint::archiving::copies::{COPY_RECORD, CopyRecord};
@@ -124,7 +123,7 @@ fn write_standalone_records(core: &mut Core) -> Result<bool, String> {
         return Ok(false);
     };
     let has_record = shard.system.records().get(Section::Settings, RECORD).is_some();
-    if !has_record && !settings.are_worth_storing() || shard.cluster_version < Version::SETTINGS.0 {
+    if !has_record && !settings.are_worth_storing() {
         return Ok(true);
     }
     let edits = settings_edits(context, shard, &settings.cluster);
@@ -193,7 +192,7 @@ pub(super) fn drive(core: &mut Core) {
     }
     update_copy_record(core);
     let Core { context, store, checkpoints, replication, .. } = core;
-    if replication.shares_settings(context) {
+    if context.config.has_port_for_nodes() {
         replication.report_settings(context, checkpoints.archiving.is_unusable());
         replication.store_settings(context, store);
         replication.drive_events(context, store, &checkpoints.archiving.figures);
@@ -243,7 +242,6 @@ fn update_record(core: &mut Core, name: &[u8], value: Option<&[u8]>) {
         && replication.may_edit_system(context, store)
         && store.log_full_error().is_none()
         && let Some(shard) = store.shards.get_mut(SYSTEM_SHARD.into())
-        && shard.cluster_version >= Version::VALUE_FILES.0
         && Role::of(shard.system.records()).is_none_or(|role| role.standby().is_none())
         && shard.edit_system(&context.settings, Section::Settings, edit()).is_ok()
     {

@@ -10,7 +10,6 @@ use engine::system::{Edit, SYSTEM_SHARD, Section};
 use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
-use replication::version::Version;
 
 use super::{Core, settings};
 use crate::admin::users;
@@ -125,11 +124,9 @@ fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool 
     if !replication.replicas.is_grouped() || Fault::ScriptsUnshared.is_injected() {
         return false;
     }
-    let peers = replication.links.peers_supporting(Version::SETTINGS);
+    let peers = replication.links.linked_peers();
     // A tunnel may reach a leader whose link is down, so that leader counts too.
-    let leader = replication.leadership.leader(context).filter(|leader| {
-        replication.links.applied_by(*leader).is_none_or(|it| it.most >= Version::SETTINGS)
-    });
+    let leader = replication.leadership.leader(context);
     scripts.note_leader(leader);
     // Relay only in small clusters, since that traffic is quadratic in the node count.
     let should_relay = peers.len() < NODES_MAX;

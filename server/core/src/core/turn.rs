@@ -80,10 +80,6 @@ impl Machine for Core {
         self.close_expired_logins();
     }
 
-    fn stays_plain(&self, conn: ConnId) -> bool {
-        self.replication.links.is_plain_dial(conn)
-    }
-
     fn on_secured(&mut self, conn: ConnId, channel: Channel) {
         self.replication.links.on_secured(conn, channel);
         self.on_upstream_secured(conn, channel);

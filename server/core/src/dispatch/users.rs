@@ -2,21 +2,14 @@
 
 use base::acl::lines::UserLines;
 use base::acl::password::Hash;
-use base::acl::record::Record;
 use engine::args::Args;
 use engine::error::{CommandError, CommandResult};
-use engine::system::{SYSTEM_SHARD, Section};
-use replication::version::Version;
+use engine::system::Section;
 
 use crate::admin::acl_command::changes_of;
 use crate::admin::audit::audit_users;
 use crate::connection::Connection;
 use crate::core::{Core, system};
-
-const VERSION_TOO_OLD: CommandError = CommandError::new(
-    "ERR The rule login= needs version 5 of the cluster. Upgrade all nodes, then run quoring-ctl \
-     raise-version",
-);
 
 /// Identifies an ACL SETUSER together with the record that it has left.
 fn digest(args: Args<'_>, record: &[u8]) -> Hash {
@@ -45,12 +38,6 @@ pub(super) fn change_users(
     }
     let result = changes.and_then(|(edits, loaded)| {
         let count = edits.iter().filter(|(_, record)| record.is_some()).count();
-        let system_shard = core.store.shards.get(SYSTEM_SHARD.into());
-        if system_shard.is_some_and(|system_shard| system_shard.system.awaits_login_rules)
-            && edits.iter().any(Record::has_login_rule)
-        {
-            return Err(VERSION_TOO_OLD);
-        }
         system::edit(core, Section::Users, edits.clone())?;
         remember_lines(core, loaded)?;
         audit_users(&core.context, connection, subcommand, args, &edits);
@@ -73,8 +60,7 @@ fn remember_lines(core: &mut Core, loaded: Option<UserLines>) -> CommandResult {
     let records = core.context.system.records();
     let unrecorded = core.context.auth.unrecorded_lines.as_ref();
     let empty = unrecorded.filter(|lines| lines.is_empty() && lines.are_first(records));
-    let version = core.store.shards.get(SYSTEM_SHARD.into()).map(|shard| shard.cluster_version);
-    match loaded.as_ref().or(empty).filter(|_| version >= Some(Version::SETTINGS.0)) {
+    match loaded.as_ref().or(empty) {
         Some(lines) => system::edit(core, Section::Settings, lines.digest_edits(records)),
         None => Ok(()),
     }

@@ -4,7 +4,6 @@
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
 use faults::Fault;
-use replication::version::Version;
 
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
@@ -109,10 +108,9 @@ impl Tunnels {
         client: ConnId,
         tunnel: &mut Tunnel,
     ) {
-        let (roster, node) = (replication.roster(), context.node.node);
+        let node = context.node.node;
         let has_same_number = |other: u64| other != node && other % NODE_COUNT == node % NODE_COUNT;
-        let can_number = roster.version >= Version::OUTCOMES
-            && replication.leadership.mode() == Mode::Single
+        let can_number = replication.leadership.mode() == Mode::Single
             && !replication.membership.other_nodes().any(|(other, _)| has_same_number(other.0));
         if !can_number && tunnel.ledger.is_none() {
             return;

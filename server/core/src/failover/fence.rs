@@ -7,7 +7,6 @@
 
 use base::limits::OUTCOME_BATCH_BYTES;
 use replication::ids::ShardId;
-use replication::version::Version;
 
 use crate::connection::tunnel::outcome::{Outcome, tag_of};
 use crate::context::Context;
@@ -82,7 +81,6 @@ impl Core {
         let Some((id, repeat_ns)) = &mut tunnels.fence.query else { return };
         let Some(first) = replication.replicas.get(0) else { return };
         if first.group.term() != context.first_shard_term
-            || first.group.version() < Version::OUTCOMES
             || replication.leadership.mode() != Mode::Single
         {
             return;

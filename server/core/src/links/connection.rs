@@ -285,7 +285,7 @@ impl ConnectionTable {
         let Some(connection) = self.get_mut(conn) else { return };
         assert!(connection.awaits_hello(), "the link is already established");
         let reader = Some(FrameReader::new(agreed.receive_seed));
-        let outbox = Outbox::new(agreed.send_seed, agreed.version);
+        let outbox = Outbox::new(agreed.send_seed);
         let (link, last_received_ns) = (local_hello.link, connection.opened_ns);
         let announced = must_respond.then_some((peer_hello.directory, peer_hello.start));
         let node = NodeId(peer_hello.node);

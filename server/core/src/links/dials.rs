@@ -226,9 +226,8 @@ impl Links {
         match result {
             Ok(conn) => {
                 route.on_connected(conn);
-                let is_plaintext = route.is_plain;
                 let local_hello = self.build_hello((node.0, peer::core_of(link, cores)), link);
-                let caller = self.begin_dial(conn, &local_hello, is_plaintext);
+                let caller = self.begin_dial(&local_hello);
                 self.connections.insert(Connection::dialled(
                     conn,
                     address,

@@ -69,8 +69,6 @@ pub struct Links {
     peers: BTreeMap<NodeId, Peer>,
     /// The nodes' TLS key fingerprints, from the replicated member list.
     pinned_keys: BTreeMap<NodeId, Fingerprint>,
-    /// The most recently dialled connection, if it must not use TLS.
-    plain_dial: Option<ConnId>,
     /// From the last join request.
     pub(crate) joiner_capacity: Capacity,
     /// The highest node ID ever assigned. An ID up to this that is not a peer was removed.
@@ -160,10 +158,9 @@ impl Links {
             identity,
             key_of_hashed_id: None,
             known_peers,
-            required_version: Version(1),
+            required_version: Version::OLDEST_SERVED,
             peers: BTreeMap::new(),
             pinned_keys: BTreeMap::new(),
-            plain_dial: None,
             joiner_capacity: Capacity::default(),
             last_node: 0,
             told_removed: false,
@@ -380,7 +377,6 @@ impl Links {
 
     /// The other side closed, or a socket failed.
     pub(crate) fn on_ended(&mut self, conn: ConnId) {
-        self.fall_back_to_plaintext(conn);
         self.close_connection(conn);
     }
 

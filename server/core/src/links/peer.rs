@@ -85,8 +85,6 @@ pub(super) struct Route {
     backoff: Backoff,
     /// Addresses that have failed since the last backoff.
     pub tried: usize,
-    /// This attempt is plaintext, because the peer closed the previous TLS attempt.
-    pub is_plain: bool,
     restart: RotationRestart,
 }
 
@@ -126,7 +124,7 @@ pub(super) fn core_of(link: u16, cores: Option<u16>) -> u16 {
 
 impl Peer {
     pub(super) fn new(address: SocketAddr) -> Peer {
-        let (applied, start) = (Versions::UNSAID, StartId::UNSAID);
+        let (applied, start) = (Versions::OWN, StartId::UNSAID);
         let (duplicate_check, addresses) = (DuplicateCheck::default(), Addresses::new(address));
         Peer {
             addresses,
@@ -159,7 +157,6 @@ impl Peer {
             route.state = RouteState::Due { at_ns: now_ns };
             route.backoff = Backoff::default();
             route.tried = 0;
-            route.is_plain = false;
         }
     }
 
@@ -191,7 +188,6 @@ impl Peer {
         for route in self.routes.iter_mut().filter(|it| it.conn().is_none() && it.tried > 0) {
             route.state = RouteState::Due { at_ns: now_ns };
             route.tried = position;
-            route.is_plain = false;
         }
     }
 
@@ -202,7 +198,6 @@ impl Peer {
             if route.conn().is_none() && route.tried != position {
                 route.state = RouteState::Due { at_ns: now_ns };
                 route.tried = position;
-                route.is_plain = false;
             } else {
                 route.restart = RotationRestart::Wanted;
             }
@@ -254,15 +249,6 @@ impl Peer {
         }
     }
 
-    /// Retries a failed TLS attempt in plaintext.
-    pub(crate) fn retry_plain(&mut self, conn: ConnId, now_ns: u64) {
-        let mut routes = self.routes.iter_mut().chain(&mut self.probe);
-        if let Some(route) = routes.find(|route| route.conn() == Some(conn) && !route.is_plain) {
-            route.state = RouteState::Due { at_ns: now_ns };
-            route.is_plain = true;
-        }
-    }
-
     pub(crate) fn route_mut(&mut self, link: u16) -> Option<&mut Route> {
         self.routes.iter_mut().find(|route| route.link == link)
     }
@@ -285,7 +271,6 @@ impl Peer {
                 let route = &mut self.routes[index];
                 route.backoff.on_made(now_ns);
                 route.tried = 0;
-                route.is_plain = false;
                 route.restart = RotationRestart::Unused;
                 let was_established = route.stands();
                 let replaced = std::mem::replace(&mut route.state, state).conn()?;
@@ -362,13 +347,12 @@ impl Peer {
 impl Route {
     fn new(link: u16, state: RouteState, is_dialler: bool) -> Route {
         let (backoff, restart) = (Backoff::default(), RotationRestart::Unused);
-        Route { link, state, is_dialler, backoff, tried: 0, is_plain: false, restart }
+        Route { link, state, is_dialler, backoff, tried: 0, restart }
     }
 
     fn restart_rotation(&mut self, now_ns: u64) {
         self.state = RouteState::Due { at_ns: now_ns };
         self.tried = 0;
-        self.is_plain = false;
         self.restart = RotationRestart::Used;
     }
 
@@ -412,7 +396,6 @@ impl Route {
             return true;
         }
         self.tried += 1;
-        self.is_plain = false;
         if self.tried < address_count {
             self.state = RouteState::Due { at_ns: now_ns };
             return true;

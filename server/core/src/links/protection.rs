@@ -1,8 +1,5 @@
-//! Link encryption policy (`docs/adr/0048`): when plaintext is allowed, and which key is pinned for
-//! each node. TLS itself is in `runtime::tls`.
-//!
-//! Invariant: a link is plaintext only with a binary that cannot encrypt, and only while the
-//! cluster version admits such binaries.
+//! Link encryption policy (`docs/adr/0048`): plaintext is refused, and a key is pinned for each
+//! node. TLS itself is in `runtime::tls`. Only simulated nodes do not encrypt.
 
 use base::machine::io::ConnId;
 use faults::Fault;
@@ -13,10 +10,10 @@ use replication::link::channel::{Channel, Credential, Fingerprint};
 use replication::link::hello::Hello;
 use replication::link::join_protocol::JoinRequest;
 use replication::link::proof::Caller;
-use replication::version::{UnsupportedVersion, Version, Versions};
+use replication::version::UnsupportedVersion;
 
 use super::Links;
-use super::connection::{AuthState, Stage};
+use super::connection::AuthState;
 
 impl Links {
     /// Pins the node keys in the roster (member list), and closes links that use other keys.
@@ -52,11 +49,6 @@ impl Links {
         if self.is_linked(node) { Credential::name(self.credential_of(node)) } else { "unknown" }
     }
 
-    /// Whether the connection that was made last is to stay without TLS.
-    pub(crate) fn is_plain_dial(&self, conn: ConnId) -> bool {
-        self.plain_dial == Some(conn)
-    }
-
     /// Handles a completed TLS handshake.
     pub fn on_secured(&mut self, conn: ConnId, channel: Channel) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
@@ -66,39 +58,17 @@ impl Links {
         }
     }
 
-    /// Starts a proxied client's connection, with the same protection as the link to that node.
-    pub(crate) fn begin_tunnel(&mut self, conn: ConnId, node: NodeId) -> (Hello, Option<Caller>) {
+    /// Starts a proxied client's connection.
+    pub(crate) fn begin_tunnel(&mut self, node: NodeId) -> (Hello, Option<Caller>) {
         let local_hello = self.client_hello(node);
-        let peer_lacks_tls = self.is_linked(node) && self.credential_of(node).is_none();
-        (local_hello, self.begin_dial(conn, &local_hello, peer_lacks_tls))
+        (local_hello, self.begin_dial(&local_hello))
     }
 
-    /// Chooses TLS or plaintext for an outgoing connection, and starts authentication if it needs
-    /// any.
-    pub(super) fn begin_dial(
-        &mut self,
-        conn: ConnId,
-        local_hello: &Hello,
-        peer_lacks_tls: bool,
-    ) -> Option<Caller> {
-        let is_plain =
-            !self.identity.encrypts || peer_lacks_tls && self.required_version < Version::CLOSED;
-        self.plain_dial = is_plain.then_some(conn);
-        // In plaintext, a cluster ID that is a hash of the token suffices, as older binaries
-        // expect.
-        (!is_plain || self.identity.keys.is_some()).then(|| self.begin_authentication(local_hello))
-    }
-
-    /// An older binary closes a connection that begins with TLS, so the same address is retried at
-    /// once in plaintext.
-    pub(super) fn fall_back_to_plaintext(&mut self, conn: ConnId) {
-        let may_lack_tls = self.identity.encrypts && self.required_version < Version::CLOSED;
-        let connection = self.connections.get_mut(conn).filter(|_| may_lack_tls);
-        let Some(connection) = connection.filter(|it| it.channel.is_none()) else { return };
-        let Stage::Dialled { own: local_hello } = connection.stage else { return };
-        if let Some(peer) = self.peers.get_mut(&NodeId(local_hello.to_node)) {
-            peer.retry_plain(conn, self.now_ns);
-        }
+    /// Starts the authentication of an outgoing connection. Without TLS, a cluster ID that is a
+    /// hash of the token needs none.
+    pub(super) fn begin_dial(&mut self, local_hello: &Hello) -> Option<Caller> {
+        (self.identity.encrypts || self.identity.keys.is_some())
+            .then(|| self.begin_authentication(local_hello))
     }
 
     pub(super) fn channel_of(&mut self, conn: ConnId) -> Option<Channel> {
@@ -113,7 +83,7 @@ impl Links {
     ) -> Result<(), LinkError> {
         let node = peer_hello.node;
         let Some(channel) = self.channel_of(conn) else {
-            if !self.requires_tls(peer_hello.applied) {
+            if !self.identity.encrypts {
                 return Ok(());
             }
             UnsupportedVersion::check(peer_hello.applied, self.required_version)
@@ -149,8 +119,7 @@ impl Links {
         conn: ConnId,
         request: Option<&JoinRequest>,
     ) -> Option<String> {
-        let supported = request.map_or(Versions::UNSAID, |request| request.applied);
-        if self.channel_of(conn).is_some() || !self.requires_tls(supported) {
+        if self.channel_of(conn).is_some() || !self.identity.encrypts {
             return None;
         }
         let address = self.connections.get_mut(conn)?.address;
@@ -160,10 +129,5 @@ impl Links {
         let reason = version_error.unwrap_or_else(|| error.to_string());
         self.stats.on_refused(address, error, self.now_ns);
         Some(reason)
-    }
-
-    /// `supported`: the versions that the peer supports.
-    fn requires_tls(&self, supported: Versions) -> bool {
-        self.identity.encrypts && self.required_version.max(supported.most) >= Version::CLOSED
     }
 }

@@ -32,7 +32,7 @@ fn place(node: u64, core: u16, cores: u16) -> LocalIdentity {
         epoch: 0,
         election_timeout_ms: 300,
         founded: Version(1),
-        applied: Versions { least: Version(1), most: Version(3) },
+        applied: Versions { least: Version(1), most: Version(13) },
         encrypts: false,
     }
 }
@@ -128,7 +128,7 @@ fn who_asks_with_another_token_is_told_so() {
             shards: 0,
             address: address_of(4),
             election_timeout_ms: 300,
-            applied: Versions::UNSAID,
+            applied: Versions::OWN,
         };
         links.on_accepted(conn(1), address_of(4));
         assert!(links.on_received(conn(1), &question.encode()).is_none());
@@ -223,11 +223,11 @@ fn who_does_not_apply_what_was_said_has_no_link() {
     links.begin_turn(2 * LINK_HELLO_NS_MAX);
     let of = |most| Versions { least: Version(1), most: Version(most) };
     let program = |most| Hello { applied: of(most), ..hello_of(1) };
-    greeted(&mut links, 0, &program(1));
-    links.require(Version(1));
-    assert_eq!(links.applied_by(NodeId(1)), Some(of(1)));
-    links.require(Version(2));
-    let lacks = UnsupportedVersion { version: Version(2), applied: of(1) };
+    greeted(&mut links, 0, &program(11));
+    links.require(Version(11));
+    assert_eq!(links.applied_by(NodeId(1)), Some(of(11)));
+    links.require(Version(12));
+    let lacks = UnsupportedVersion { version: Version(12), applied: of(11) };
     let refusal = LinkError::CannotApply { node: 1, error: lacks };
     assert_eq!(links.stats.last_error(), Some(&refusal));
     assert!(!links.is_linked(NodeId(1)) && !links.send(NodeId(1), ShardId(0), b"x"));
@@ -235,9 +235,9 @@ fn who_does_not_apply_what_was_said_has_no_link() {
     assert!(end_turn(&mut links).iter().any(closed));
     assert_eq!(links.applied_by(NodeId(1)), None, "it may come with another program");
     // The old peer retries and gets the reason; so does one that requires too new a version.
-    let newer = Hello { version: Version(4), ..program(4) };
-    let more = UnsupportedVersion { version: Version(4), applied: of(3) };
-    let cases = [(program(1), refusal), (newer, LinkError::MustApply { node: 1, error: more })];
+    let newer = Hello { version: Version(14), ..program(14) };
+    let more = UnsupportedVersion { version: Version(14), applied: of(13) };
+    let cases = [(program(11), refusal), (newer, LinkError::MustApply { node: 1, error: more })];
     for (index, (hello, error)) in (1..).zip(cases) {
         let outputs = greeted(&mut links, index, &hello);
         let said = outputs.into_iter().find_map(|output| match output {
@@ -245,11 +245,11 @@ fn who_does_not_apply_what_was_said_has_no_link() {
             _ => None,
         });
         let answer = Hello::decode(said.unwrap().first_chunk().unwrap()).unwrap();
-        assert_eq!((answer.version, answer.applied), (Version(2), of(3)));
+        assert_eq!((answer.version, answer.applied), (Version(12), of(13)));
         assert_eq!(links.stats.last_error(), Some(&error));
         assert!(!links.is_linked(NodeId(1)));
     }
-    greeted(&mut links, 5, &program(2));
+    greeted(&mut links, 5, &program(12));
     assert!(links.is_linked(NodeId(1)));
 }
 

@@ -1,6 +1,6 @@
 //! Version checks on links (`docs/adr/0018`). Links require the highest cluster version declared in
-//! this core's groups. Links to peers that do not support it are closed before any message of that
-//! version is sent.
+//! this core's groups, and at least [`Version::OLDEST_SERVED`]. Links to peers that do not support
+//! it are closed before any message of that version is sent.
 
 use faults::Fault;
 use replication::group::NodeId;
@@ -52,5 +52,10 @@ impl Links {
         let compatible =
             linked.filter(|(_, peer)| peer.applied.most.min(self.identity.applied.most) >= version);
         compatible.map(|(node, peer)| (*node, peer.start)).collect()
+    }
+
+    /// All connected peers, and their start IDs.
+    pub(crate) fn linked_peers(&self) -> Vec<(NodeId, StartId)> {
+        self.peers_supporting(Version::OLDEST_SERVED)
     }
 }

@@ -8,7 +8,6 @@
 //! | 3 | the receiver was removed from the cluster | none |
 //! | 4 | current membership, for a node that was offline | roster |
 //! | 5 | join request, relayed to the leader | the new node's directory id and address |
-//! | 6 | the sender's disk is full, so it must not lead | none |
 //! | 7 | a node's address has changed | node id u64, address |
 //! | 8 | the sender's client address | see `ClientEndpoint` |
 //! | 9 | the sender's endpoint for Cluster and Sentinel clients | see `Announcement` |
@@ -29,7 +28,6 @@
 //! | 25 | query for the shard's commit index | a time u64; in the response also the index u64 |
 //! | 27 | a node's events, for the history | JSON |
 //! | 28 | the sender's fitness to lead | `UnfitReason` or 0: u8; its log's latency in µs: u32 |
-//! | 29 | the core of the shard's leader may stall | none |
 //! | 30 | the sender's health | unheard peers: u64 each; `SyncState` u8; is locating a peer u8 |
 //! | 31 | the offset of the sender's replica ports, if any, sent before kind 9 | u16 |
 //! | 34 | query for a read point | a time u64; in the response also each shard's index u64 |
@@ -37,9 +35,9 @@
 //! | 36 | hot keys, or the repair of a cold value | see `routes/cold/peers.rs` |
 //! | 37 | subscribers follow this hand-over | the sender's term, their number: u64 each |
 //! | 38 | the size of a shard's values on disk, sent before its checkpoint | u64 |
-//! | 39 | asks the leader of an idle shard for an empty entry; from version 10 | none |
+//! | 39 | asks the leader of an idle shard for an empty entry | none |
 //!
-//! Kinds 32 and 33 carry a search request and its result.
+//! Kinds 32 and 33 carry a search request and its result. Kinds 6, 14, 26 and 29 are retired.
 
 /// A Raft message.
 pub const OF_GROUP: u8 = 0;
@@ -48,7 +46,6 @@ pub(crate) const TRANSFER_PROGRESS: u8 = 2;
 pub(crate) const REMOVED: u8 = 3;
 pub(crate) const ROSTER: u8 = 4;
 pub(crate) const JOIN: u8 = 5;
-pub(crate) const DISK_FULL: u8 = 6;
 pub(crate) const ADDRESS_CHANGED: u8 = 7;
 pub(crate) const CLIENT_ENDPOINT: u8 = 8;
 pub(crate) const ANNOUNCEMENT: u8 = 9;
@@ -69,7 +66,6 @@ pub(crate) const SCRIPTS: u8 = 24;
 pub(crate) const COMMIT_INDEX_QUERY: u8 = 25;
 pub(crate) const EVENTS: u8 = 27;
 pub(crate) const FITNESS: u8 = 28;
-pub(crate) const STALL_WARNING: u8 = 29;
 pub(crate) const HEALTH: u8 = 30;
 pub(crate) const REPLICA_PORT: u8 = 31;
 pub(crate) const SEARCH_REQUEST: u8 = 32;
@@ -96,7 +92,6 @@ pub(crate) fn names_shards(message: &[u8]) -> bool {
                 | FOLLOWER_READY
                 | CUT
                 | COMMIT_INDEX_QUERY
-                | STALL_WARNING
                 | SEARCH_REQUEST
                 | SEARCH_RESULT
                 | READ_POINT

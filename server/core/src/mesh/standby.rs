@@ -20,12 +20,6 @@ pub struct Report {
     pub follower_shards: Vec<ShardState>,
     /// Shards that differed from the source.
     pub mismatches: u64,
-    /// The lowest cluster version of `leader_shards`. `None` outside a cluster.
-    pub cluster_version: Option<u16>,
 }
 
-impl Report {
-    pub(crate) fn note_version(&mut self, version: Option<u16>) {
-        self.cluster_version = self.cluster_version.into_iter().chain(version).min();
-    }
-}
+impl Report {}

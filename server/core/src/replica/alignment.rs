@@ -4,7 +4,6 @@
 use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
-use replication::version::Version;
 
 use super::Replication;
 use super::dependencies::{Dependencies, FloorQueries};
@@ -36,11 +35,7 @@ impl Replication {
             }
             self.floors.next_query_ns = context.now.mono_ns + context.config.group_tick_ns();
             let Some(leader) = replica.group.leader() else { continue };
-            let Some(leader_versions) = self.links.applied_by(leader) else { continue };
-            if leader_versions.most.min(context.config.applied.most) < Version::SETTINGS {
-                // An older leader does not answer.
-                *floor = Floor { loaded_ns, index: replica.group.committed() };
-            } else if leader.0 != context.node.node {
+            if self.links.is_linked(leader) {
                 let request = [&loaded_ns.to_le_bytes()[..], &[COMMIT_INDEX_QUERY]].concat();
                 self.links.send(leader, ShardId(shard), &request);
             }

@@ -11,6 +11,7 @@ use replication::log::LogWriter;
 
 use super::Replication;
 use super::apply_budget::ApplyBudget;
+use super::busy::excuse_busy_nodes;
 use super::catchup::log::log_covers_transfers;
 use super::catchup::transfer::ensure_checkpoint;
 use super::lead::Handover;
@@ -19,7 +20,6 @@ use super::lead::transitions::advance_replica_state;
 use super::members::Membership;
 use super::replicas::Replicas;
 use super::shard::Replica;
-use super::stall_warnings::excuse_busy_nodes;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::links::Links;
@@ -284,11 +284,6 @@ impl Replication {
                         {
                             replica.group.on_leader_unlinked()
                         }
-                        Some(leader)
-                            if this.stall_warnings.is_stall_expected(context, leader, shard) =>
-                        {
-                            replica.group.excuse_leader()
-                        }
                         _ => excuse_busy_nodes(context, &busy_nodes, &mut replica.group),
                     }
                     extend_peer_timeouts(&mut this.links, context, ShardId(shard), replica);
@@ -318,10 +313,8 @@ impl Replication {
             self.request_floors(context);
         }
         self.check_leader_contact(context);
-        self.stall_warnings.publish_audience(&self.links, &self.replicas, context);
+        self.audience.publish(&self.links, &self.replicas, context);
         self.spread.has_ticked = true;
-        store.shards.has_slot_cursors =
-            self.roster().version >= replication::version::Version::ONLINE_SPLITS;
         self.drive_per_shard_shutdown(context);
         self.drive_members(context, store, &checkpoints.archiving, is_check_due);
     }
@@ -368,10 +361,6 @@ impl Replication {
         while let Some(shard) = self.replicas.commit_notices.take_due(context.now.mono_ns) {
             self.with_replica(shard, |_, replica| replica.group.tell_committed());
         }
-    }
-
-    pub(crate) fn warn_of_stall(&mut self, context: &Context) {
-        self.stall_warnings.send(&mut self.links, &self.replicas, context);
     }
 }
 

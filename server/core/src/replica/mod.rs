@@ -14,13 +14,14 @@
 //! - [`health`]: whether the nodes can vote and lead. `split`: more shards.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
-//! - `user_lines`: edits of the configured users.
+//! - `user_lines`: edits of the configured users. `upgrade`: clusters of earlier releases.
 //! - `kills`, with `kill_state`: CLIENT KILL USER at all nodes.
 //! - [`events`]: the cluster's event history. `apply_limit`: a follower's read point.
 
 mod alignment;
 mod apply_budget;
 pub(crate) mod apply_limit;
+mod busy;
 pub mod catchup;
 mod clock;
 mod commit_notices;
@@ -43,11 +44,12 @@ pub(crate) mod settings_exchange;
 pub mod shard;
 pub(crate) mod split;
 pub mod spread;
-mod stall_warnings;
 pub mod system;
+pub(crate) mod upgrade;
 mod user_lines;
 pub mod work;
 
+use busy::Audience;
 use catchup::CatchUp;
 use dependencies::FloorQueries;
 use durability::DurabilityWatches;
@@ -59,7 +61,6 @@ use replication::ids::ShardId;
 use settings_exchange::SettingsExchange;
 use shard::Replica;
 use spread::Spread;
-use stall_warnings::StallWarnings;
 use system::SystemLeases;
 
 use crate::links::Links;
@@ -87,7 +88,7 @@ pub struct Replication {
     /// The state for running with a leader per shard.
     pub spread: Spread,
     pub(crate) split: split::state::SplitState,
-    stall_warnings: StallWarnings,
+    audience: Audience,
 }
 
 impl Replication {
@@ -111,7 +112,7 @@ impl Replication {
             floors: FloorQueries::default(),
             growth: Growth::default(),
             split: Default::default(),
-            stall_warnings: StallWarnings::default(),
+            audience: Audience::default(),
             spread: Spread::new(shard_count),
         }
     }

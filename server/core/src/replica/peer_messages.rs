@@ -9,10 +9,9 @@ use crate::checkpoint::Checkpoints;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::kinds::{
     ADDRESS_CHANGED, ANNOUNCEMENT, CHECKPOINT_CHUNK, CLIENT_ENDPOINT, COMMIT_INDEX_QUERY,
-    CORE_PORTS, CUT, DISK_FULL, EMPTY_ENTRY, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, READ_POINT,
-    REMOVED, REPLICA_PORT, ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SHARD_REPORTS,
-    SPLIT_VOTE, STALL_WARNING, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS,
-    VALUE_BYTES,
+    CORE_PORTS, CUT, EMPTY_ENTRY, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, READ_POINT, REMOVED,
+    REPLICA_PORT, ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SHARD_REPORTS,
+    SPLIT_VOTE, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS, VALUE_BYTES,
 };
 use crate::mesh::message::Message;
 use crate::mesh::routing::follower_read::decode;
@@ -33,7 +32,7 @@ impl Replication {
         let Some((&kind, body)) = message.split_last() else { return };
         match kind {
             REMOVED if body.is_empty() => self.membership.on_removed(context),
-            DISK_FULL | FITNESS => self.membership.on_fitness(context, from, message),
+            FITNESS => self.membership.on_fitness(context, from, message),
             ROSTER => self.on_gossip(context, body),
             JOIN => self.on_forwarded_join(context, store, body),
             ADDRESS_CHANGED => self.on_forwarded_address(context, store, body),
@@ -65,7 +64,6 @@ impl Replication {
             HAND_OVER => self.on_handover_request(context, (body == [1]).then_some(from)),
             crate::mesh::kinds::SUBSCRIBERS => self.on_subscriber_notice(body),
             HEALTH => self.membership.health.on_report(from, body),
-            STALL_WARNING => self.stall_warnings.on_received(context, from, shard),
             CHECKPOINT_CHUNK | TRANSFER_PROGRESS | VALUE_BYTES => {
                 self.on_transfer_message(context, checkpoints, (from, shard), kind, body)
             }

@@ -13,7 +13,6 @@ use replication::ids::{Index, Lsn, ShardId};
 use replication::release::{CommitReport, Transaction};
 
 use super::Replication;
-use super::members::versions::emitted_version;
 use super::replicas::Replicas;
 use crate::context::Context;
 use crate::store::Store;
@@ -132,18 +131,17 @@ impl Replicas {
         index: Index,
         transaction: Option<Arc<Transaction>>,
     ) {
-        let Some(replica) = self.get(shard.0) else { return };
-        let (version, decided) = (emitted_version(context, replica), store.release.point(shard));
+        let decided = store.release.point(shard);
         let Some(data) = store.shards.get_mut(usize::from(shard.0)) else { return };
         let Some(replica) = self.get_mut(shard.0) else { return };
         let (effects, indexes) = (data.effects.spliced(), (index, decided));
         let (payload, taken_effects) =
             if context.is_long_entry(effects.len()) && !effects.has_inserts() {
                 let (length, effects) = (effects.len(), data.effects.take().buffer);
-                let payload = encode_in_place(transaction.as_deref(), indexes, effects, version);
+                let payload = encode_in_place(transaction.as_deref(), indexes, effects);
                 (payload.clone(), Some(payload.slice(payload.len() - length..)))
             } else {
-                (encode_parts(transaction.as_deref(), indexes, effects.parts(), version), None)
+                (encode_parts(transaction.as_deref(), indexes, effects.parts()), None)
             };
         if replica.propose(index, payload) {
             data.close_entry();

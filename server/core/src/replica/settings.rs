@@ -3,6 +3,7 @@
 //!
 //! Invariant: a request is answered only when every node has its result or has lost its lease.
 
+use super::upgrade;
 use archive::standby::role::Role;
 use base::acl::lines::UserLines;
 use base::config::settings::PASSWORD;
@@ -50,13 +51,6 @@ pub(super) enum Message {
 }
 
 impl Replication {
-    /// Whether CONFIG SET applies cluster-wide.
-    pub(crate) fn shares_settings(&self, context: &Context) -> bool {
-        context.config.has_port_for_nodes()
-            && (self.roster().version >= Version::SETTINGS
-                || context.system.settings.cluster.is_complete())
-    }
-
     pub(crate) fn request_settings_change(
         &mut self,
         context: &mut Context,
@@ -150,14 +144,13 @@ impl Replication {
             password: context.system.released.get(Section::Settings, PASSWORD_RECORD).cloned(),
         });
         if !self.settings.has_submissions() && basis == self.settings.reconciled
-            || system_replica.group.version() < Version::SETTINGS
             || !self.may_edit_system(context, store)
             || store.log_full_error().is_some()
         {
             return;
         }
         let Some(shard) = store.shards.get_mut(SYSTEM_SHARD.into()) else { return };
-        let is_upgraded = context.config.cluster.iter().any(|it| it.founded < Version::SETTINGS);
+        let is_upgraded = upgrade::had_only_local_settings(context);
         let (electorate, records) = (Electorate { voters, is_upgraded }, shard.system.records());
         let record = records.get(Section::Settings, RECORD).map(|record| &record[..]);
         let mut cluster_settings = ClusterSettings::decode(record, context.public_id());

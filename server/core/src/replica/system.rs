@@ -19,7 +19,6 @@ use faults::Fault;
 use replication::group::NodeId;
 use replication::group::lease::lease_ns;
 use replication::ids::{ShardId, Term};
-use replication::version::Version;
 
 use super::Replication;
 use super::lead::Serving;
@@ -122,10 +121,6 @@ impl Replication {
         // The thread may have been paused since this turn read the clock.
         context.now.mono_ns.max(context.host.monotonic_ns())
             >= context.system.currency.leased_until_ns
-            && !self
-                .leadership
-                .leader(context)
-                .is_some_and(|leader| predates_leases(&self.links, context, leader))
     }
 
     /// Whether to delay proxying new clients: they may have authenticated against outdated users,
@@ -168,7 +163,7 @@ impl Replication {
     /// knows the cluster's password.
     fn has_just_joined(&self, context: &Context) -> bool {
         let has_joined = context.config.cluster.iter().any(|it| !it.founders.contains(&it.node));
-        has_joined && context.system.released.revision() == 0 && self.shares_settings(context)
+        has_joined && context.system.released.revision() == 0
     }
 
     /// A follower reports its revision; the leader grants leases and confirms revisions. All cores
@@ -276,12 +271,6 @@ impl Spread {
     }
 }
 
-/// Whether either node's version predates leases, in which case there are no system records.
-fn predates_leases(links: &Links, context: &Context, node: NodeId) -> bool {
-    let version_ranges = [Some(context.config.applied), links.applied_by(node)];
-    version_ranges.into_iter().flatten().any(|supported| supported.most < Version::SYSTEM)
-}
-
 fn send_system(links: &mut Links, to: NodeId, kind: u8, numbers: &[u64], chunk: &[u8]) {
     let mut message: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
     message.extend(chunk.iter().chain([&kind]));
@@ -379,15 +368,13 @@ impl SystemLeases {
         leader: NodeId,
         revision: u64,
     ) {
-        let (now_ns, is_too_old) = (context.now.mono_ns, predates_leases(links, context, leader));
+        let now_ns = context.now.mono_ns;
         self.pending_reports.clear();
         if self.reported != Some((leader, revision)) || now_ns >= self.next_report_ns {
             self.reported = Some((leader, revision));
             self.next_report_ns = now_ns + lease_duration_ns(context) / 8;
             let numbers = [revision, now_ns, self.partial.0, self.partial.1.count() as u64];
-            if !is_too_old {
-                send_system(links, leader, SYSTEM_REPORT, &numbers, &[]);
-            }
+            send_system(links, leader, SYSTEM_REPORT, &numbers, &[]);
         }
         self.due_ns = self.next_report_ns;
     }

@@ -2,7 +2,6 @@
 //! 114). Runs on the coordinator (core 0).
 
 use base::acl::lines::{UserLines, forget_nodes};
-use base::acl::record::Record;
 use base::config::shared::password::PASSWORD_RECORD;
 use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Shard;
@@ -40,7 +39,6 @@ impl Replication {
         let leader = self.leadership.leader(context).filter(|_| self.replicas.is_grouped());
         if let Some(leader) = leader.filter(|leader| leader.0 != context.node.node) {
             if let Some(lines) = own.cloned()
-                && self.roster().version >= Version::SETTINGS
                 && self.links.applied_by(leader).is_some_and(|it| it.most >= Version::REVOCATIONS)
                 && self.has_current_users(context)
                 && now_ns >= self.settings.next_user_lines_ns
@@ -58,7 +56,7 @@ impl Replication {
             self.settings.user_lines = received;
             return store.custody.recall(SYSTEM_SHARD);
         };
-        if !may_edit || shard.system.awaits_version {
+        if !may_edit {
             return;
         }
         let revision = shard.system.records().revision();
@@ -84,8 +82,7 @@ impl Replication {
         if lines.are_recorded(&records) {
             return Ok(());
         }
-        let mut edits = lines.user_edits(&context.auth.users, &records);
-        edits.retain(|edit| !(shard.system.awaits_login_rules && Record::has_login_rule(edit)));
+        let edits = lines.user_edits(&context.auth.users, &records);
         shard.edit_system(&context.settings, Section::Users, edits.clone())?;
         for (name, _) in &edits {
             let user = String::from_utf8_lossy(name);
@@ -98,9 +95,7 @@ impl Replication {
                 ),
             }
         }
-        if shard.cluster_version < Version::SETTINGS.0 {
-            return Ok(());
-        }
+
         let is_member = |node| {
             node == context.node.node || self.roster().nodes.iter().any(|it| it.node.0 == node)
         };

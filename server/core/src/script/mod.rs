@@ -38,9 +38,6 @@ use crate::mesh::message::Message;
 use crate::mesh::scripts::{Flags, Script, ScriptLoad, ScriptMessage, ScriptOrigin};
 use crate::metrics::scripts::ScriptStats;
 
-/// In a smaller heap no table takes longer than about 30 ms to resize.
-const STALLING_HEAP_BYTES_MIN: usize = 16 << 20;
-
 const NO_SCRIPT: CommandError = CommandError::new("NOSCRIPT No matching script. Please use EVAL.");
 
 #[derive(Default)]
@@ -304,12 +301,6 @@ impl Scripts {
             Some(cached) => Ok(Arc::clone(&cached.script)),
             None => source::compile(sha, source).map(Arc::new),
         }
-    }
-
-    /// Whether the Lua heap has grown so much that one step of the interpreter may take long.
-    pub(crate) fn may_stall(&self) -> bool {
-        self.has_garbage()
-            && self.sandbox.as_ref().is_some_and(|it| it.used_bytes() > STALLING_HEAP_BYTES_MIN)
     }
 }
 

@@ -87,7 +87,6 @@ impl Loan {
 
     pub(crate) fn into_worker(self, store: &Store) -> Shards {
         let mut shards = Shards::new(store.shards.count(), store.shards.hasher());
-        shards.has_slot_cursors = store.shards.has_slot_cursors;
         shards.lead_history.clone_from(&store.shards.lead_history);
         for shard in self.0 {
             shards.put(shard);

@@ -95,10 +95,6 @@ impl<M: Machine> Machine for Layer<M> {
         self.machine.on_certified(conn, names);
     }
 
-    fn stays_plain(&self, conn: ConnId) -> bool {
-        self.machine.stays_plain(conn)
-    }
-
     fn on_secured(&mut self, conn: ConnId, channel: Channel) {
         self.machine.on_secured(conn, channel);
     }

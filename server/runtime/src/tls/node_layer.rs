@@ -104,10 +104,6 @@ impl<M: Machine> Machine for NodeLayer<M> {
         self.machine.on_certified(conn, names);
     }
 
-    fn stays_plain(&self, conn: ConnId) -> bool {
-        self.machine.stays_plain(conn)
-    }
-
     fn on_secured(&mut self, conn: ConnId, channel: Channel) {
         self.machine.on_secured(conn, channel);
     }
@@ -194,7 +190,7 @@ impl<M: Machine> NodeLayer<M> {
                 let position = self.dials.iter().position(|(id, _)| *id == attempt);
                 let address = position.map(|position| self.dials.swap_remove(position).1);
                 self.machine.on_input(input);
-                if let Some(conn) = result.ok().filter(|conn| !self.machine.stays_plain(*conn)) {
+                if let Ok(conn) = result {
                     let address = address.expect("a node has its key before it connects");
                     self.insert(conn, address);
                     self.begin_handshake(conn, |rules| rules.connect(address));

@@ -18,7 +18,7 @@ const POLLS_MAX: usize = 200;
 
 impl World {
     pub(crate) fn make_archive_mistakes(&mut self) -> Result<(), String> {
-        if !self.plan.archives || !self.plan.archive_mistakes || self.plan.upgrades {
+        if !self.plan.archives || !self.plan.archive_mistakes {
             return Ok(());
         }
         self.members().into_iter().try_for_each(|machine| self.run_detached_copy(machine))?;

@@ -77,9 +77,8 @@ impl World {
 
     /// Runs until the latest cut (restore point) has all of the nodes' entries.
     pub(crate) fn await_archive(&mut self) -> Result<(), String> {
-        // A cluster of older programs makes no cuts.
         let mut polls = 0..POLLS_MAX;
-        while self.plan.archives && !self.plan.upgrades && !self.is_archived()? {
+        while self.plan.archives && !self.is_archived()? {
             if polls.next().is_none() {
                 let nodes = self.machines.iter().filter_map(|machine| machine.node());
                 let stats: Vec<_> = nodes.map(|node| node.core(0).see().archive()).collect();

@@ -49,7 +49,7 @@ const STEP: [&str; 35] = [
 pub(crate) const REPLY_COUNT: usize = STEP.len();
 
 pub(crate) fn configure(config: &mut base::config::Config, plan: &super::plan::Plan) {
-    if plan.documents && !plan.upgrades {
+    if plan.documents {
         config.event_streams.classes = engine::classes::Classes::TYPE_CHANGED;
     }
 }

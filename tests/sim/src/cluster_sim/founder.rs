@@ -17,8 +17,7 @@ pub(crate) fn configure(config: &mut Config, plan: &Plan, machine: usize) {
 
 impl World {
     pub(super) fn audit_founder_setting(&mut self) -> Result<(), String> {
-        // Older clusters have no cluster settings.
-        if !self.plan.grows || self.plan.upgrades {
+        if !self.plan.grows {
             return Ok(());
         }
         self.run_until(ADOPTION_NS_MAX, "the founder's setting", |world| {

@@ -281,7 +281,7 @@ impl Machine {
         disk.splits.last.iter().for_each(|it| self.set_shards(it.point.shards as u16));
         disk.journal = self.journal.clone();
         self.metadata = Arc::new(self.metadata.begin(self.start));
-        let encrypts = self.encrypts && self.config.applied.most >= Version::CLOSED;
+        let encrypts = self.encrypts;
         // A key is lost and copied with its directory.
         let key = if self.barred_behind.is_some() { &b"other"[..] } else { &self.metadata.own().0 };
         self.credential = encrypts.then(|| Credential::Key(Fingerprint::of(key)));

@@ -87,9 +87,6 @@ impl World {
         self.machines[to].set_wire(peer_conn, wire);
         self.add(to, peer_core, QueuedInput::AcceptedPeer(peer_conn, from));
         self.secure(wire, (to, peer_core, peer_conn), machine);
-        if self.machines[machine].credential.is_some() && self.machines[to].credential.is_none() {
-            return self.add(machine, core, QueuedInput::ConnectedToOlder(attempt, conn));
-        }
         self.add(machine, core, QueuedInput::Connected(attempt, Ok(conn)));
         self.secure(wire, (machine, core, conn), to);
     }

@@ -23,7 +23,7 @@ pub struct Plan {
     pub retimed: bool,
     /// Rare paths in production code are taken often, until the faults cease.
     pub buggify: bool,
-    /// Nodes are upgraded and downgraded, and the cluster version is raised.
+    /// The cluster begins at an old version, which is raised. Nodes are upgraded and downgraded.
     pub upgrades: bool,
     /// Clients sometimes send WAIT.
     pub waits: bool,

@@ -47,7 +47,7 @@ planted! {
     LeasesToldKept 306 WRONG_DATA
     RemovesAnyway 51 NO_PROGRESS
     ReceivedUnchecked 112 "no valid checkpoint reaches it"
-    EmitsUnraised 8 "requires version"
+    ServesUnraised 1 "serves at version"
     VersionsUnchecked 106 "requires version"
     CheckpointUnsynced 0 "damaged: "
     HandoverUndrained 41 "its client was cut off"
@@ -243,7 +243,7 @@ pub(crate) fn plan_to_find(fault: Fault, seed: u64) -> Plan {
             let election_timeout_ms = 1_000;
             Plan { only, shards, cores, election_timeout_ms, retimed: true, ..longer }
         }
-        Fault::EmitsUnraised => Plan { upgrades: true, ..longer },
+        Fault::ServesUnraised => Plan { upgrades: true, ..longer },
         Fault::VersionsUnchecked => {
             Plan { upgrades: true, shards: 1, cores: 1, operations: 800, ..hasty }
         }

@@ -103,8 +103,8 @@ impl World {
                 };
                 (0, text)
             }
-            // Lone servers and older clusters have no cluster settings.
-            Probe::SetsConfig if self.is_growing || self.plan.upgrades => (0, "PING".into()),
+            // Lone servers have no cluster settings.
+            Probe::SetsConfig if self.is_growing => (0, "PING".into()),
             Probe::SetsConfig => {
                 self.probes.last_value_sent = FIRST_VALUE.max(self.probes.last_value_sent + 1);
                 (
@@ -131,12 +131,11 @@ impl World {
         reply: &Reply,
     ) -> Result<bool, String> {
         match (probe, reply) {
-            (_, Reply::Error(text)) if text.starts_with("NOSCRIPT") && !self.plan.upgrades => {
+            (_, Reply::Error(text)) if text.starts_with("NOSCRIPT") => {
                 return Err("a connection has lost its script".into());
             }
             (_, Reply::Error(_)) => return Ok(false),
-            // An older leader does not report what a checkpoint depends on.
-            (Probe::Sums, _) if sum(reply) != 0 && !self.plan.upgrades => {
+            (Probe::Sums, _) if sum(reply) != 0 => {
                 return Err(format!("a read sees half a transaction: {reply:?}"));
             }
             (Probe::Search(role), _) => self.probes.searches.check(

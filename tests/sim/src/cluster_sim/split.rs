@@ -11,7 +11,6 @@ use engine::hash::Hasher64;
 use replication::checkpoint::FileOperation;
 use replication::group::roster::Split;
 use replication::log::BlockBuffer;
-use replication::version::Version;
 use server_core::mesh::members::MembershipChange;
 use storage::newest::next_incarnation;
 use storage::split::disk::{self, Step};
@@ -63,12 +62,6 @@ impl World {
         }
         self.allow_operations(STEP_OPERATIONS);
         self.review_limit();
-        let is_new = self.plan.archives || self.splits_online();
-        self.order(MembershipChange::Raise(Some(if is_new {
-            Version::ONLINE_SPLITS
-        } else {
-            Version::WIDE
-        })));
         let is_spread = self.roster().is_some_and(|roster| roster.layout.is_spread());
         if self.machines[0].config.cluster.is_none() {
             self.add(0, 0, crate::sim::node::QueuedInput::Members(MembershipChange::Split(count)));

@@ -78,13 +78,13 @@ impl World {
                             Operation::Get { key }
                         }
                         Operation::Increment { .. } | Operation::WatchIncrement { key: 0 }
-                            if self.plan.tallies && !self.plan.upgrades =>
+                            if self.plan.tallies =>
                         {
                             Operation::Tally { value: self.last_value }
                         }
                         Operation::SetPair { transaction: true, .. }
                         | Operation::Push { key: 0, .. }
-                            if self.plan.documents && !self.plan.upgrades =>
+                            if self.plan.documents =>
                         {
                             Operation::Documents { value: self.last_value }
                         }

@@ -5,11 +5,13 @@ use engine::rng::Rng;
 use replication::group::NodeId;
 use replication::version::{Version, Versions};
 use server_core::mesh::members::MembershipChange;
+use server_core::replica::shard::ReplicaState;
 
 use super::plan::Plan;
 use super::world::{Event, World};
 
 const VERSION_MAX: u16 = Version::NEWEST.0;
+const VERSION_MIN: u16 = Version::OLDEST_SERVED.0;
 const PERIOD_NS: u64 = 600_000_000;
 const DOWNTIME_NS_MAX: u64 = 20_000_000;
 
@@ -24,7 +26,12 @@ pub struct Upgrades {
 impl Upgrades {
     pub fn new(plan: &Plan) -> Upgrades {
         let rng = Rng::new(plan.seed ^ 0x0009_7ade);
-        Upgrades { rng, requested: Version(1), raised: Version(1) }
+        Upgrades { rng, requested: Version::OLDEST_SERVED, raised: Version(1) }
+    }
+
+    /// The newest version of this release's binary, or of the previous release's.
+    fn draw_version(&mut self) -> u16 {
+        VERSION_MIN + self.rng.below((VERSION_MAX - VERSION_MIN + 1).into()) as u16
     }
 }
 
@@ -33,14 +40,14 @@ fn versions_up_to(max_version: u16) -> Versions {
 }
 
 impl World {
-    /// Starts the cluster at version 1, on random binaries.
+    /// Starts the cluster at the version of any earlier release, on random binaries.
     pub(crate) fn begin_upgrades(&mut self) {
+        let founded = Version(1 + self.upgrades.rng.below(VERSION_MIN.into()) as u16);
         for machine in &mut self.machines {
-            let [one, other] =
-                [0; 2].map(|_| 1 + self.upgrades.rng.below(VERSION_MAX.into()) as u16);
-            machine.config.applied = versions_up_to(one.max(other));
+            let most = self.upgrades.draw_version().max(self.upgrades.draw_version());
+            machine.config.applied = versions_up_to(most);
             if let Some(cluster) = &mut machine.config.cluster {
-                cluster.founded = Version(1);
+                cluster.founded = founded;
             }
         }
         self.upgrade_later();
@@ -63,8 +70,8 @@ impl World {
             return;
         }
         let machine = self.upgrades.rng.below(self.machines.len() as u64) as usize;
-        let random_version = 1 + self.upgrades.rng.below(VERSION_MAX.into()) as u16;
-        let raised = self.upgrades.raised.0;
+        let random_version = self.upgrades.draw_version();
+        let raised = self.upgrades.raised.0.max(VERSION_MIN);
         let next = VERSION_MAX.min(raised + 1);
         match self.upgrades.rng.below(8) {
             0 => self.raise_version(random_version),
@@ -140,8 +147,8 @@ impl World {
         }
     }
 
-    /// Checks that the binary supports the group's version, and that the version has not decreased
-    /// since boot.
+    /// Checks that the binary supports the group's version, that the version has not decreased
+    /// since boot, and that no shard is served before it is raised.
     pub(crate) fn look_at_version(&mut self, machine: usize, shard: u16) -> Result<(), String> {
         let host = &mut self.machines[machine];
         let core = host.home_of(shard);
@@ -151,6 +158,14 @@ impl World {
         if !supported.contains(version) {
             return Err(format!(
                 "node {} applies {supported}, and shard {shard} has version {version}",
+                machine + 1
+            ));
+        }
+        let replica = host.node().and_then(|node| node.core(core).see().replica(shard));
+        let serves = replica.is_some_and(|it| matches!(it.standing, ReplicaState::Serving { .. }));
+        if serves && version < Version::OLDEST_SERVED {
+            return Err(format!(
+                "shard {shard} of node {} serves at version {version}",
                 machine + 1
             ));
         }
@@ -179,45 +194,6 @@ impl World {
                         "shard {shard} of {node:?} has version {version:?}, not {raised}"
                     ));
                 }
-            }
-        }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::bounds::MS;
-    use super::super::scripted::quiet_plan;
-    use super::*;
-    use crate::sim::client::Reply;
-
-    #[test]
-    fn tags_score_once_all_spread_leaders_are_upgraded() -> Result<(), String> {
-        let plan =
-            Plan { shards: 3, upgrades: true, spreads: true, redirects: true, ..quiet_plan(1) };
-        let mut world = World::new(Plan { retimed: false, ..plan })?;
-        world.calm = true;
-        world.keep_spread();
-        for (version, best) in [(9, "a"), (10, "b")] {
-            world.machines.iter_mut().for_each(|it| it.config.applied = versions_up_to(version));
-            world.start_all_again()?;
-            world.pass_time(10_000 * MS)?;
-            world.raise_version(9);
-            world.run_until(60_000 * MS, "shards in their places", World::is_placed)?;
-            world.pass_time(5_000 * MS)?;
-            // One of the nodes accepts each.
-            for machine in 0..3 {
-                let client = world.open_client(machine);
-                for command in ["FT.CREATE i SCHEMA k TAG", "HSET a k plain", "HSET b k sale"] {
-                    world.run_command(client, command)?;
-                }
-            }
-            for machine in 0..3 {
-                let client = world.open_client(machine);
-                let reply =
-                    world.run_command(client, "FT.SEARCH i ~@k:{sale} NOCONTENT LIMIT 0 1")?;
-                assert_eq!(reply, Reply::Many(vec![Reply::Integer(2), Reply::Bulk(best.into())]));
             }
         }
         Ok(())

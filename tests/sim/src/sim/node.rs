@@ -40,7 +40,6 @@ use super::disk::{Available, Disk, Reach};
 use super::encryption::Keys;
 use super::holders::Holders;
 use super::hosts::Hosts;
-#[doc(hidden)] // Version 0.1 defined these here.
 pub use super::recovery::identity_of;
 pub(crate) use super::recovery::recover_disk;
 use crate::features::Feature;
@@ -143,8 +142,6 @@ pub enum QueuedInput {
     Connected(u64, Result<ConnId, OsError>),
     /// The handshake of a connection with another node is over.
     Secured(ConnId, Channel),
-    /// A connect reached an older binary, which rejects TLS.
-    ConnectedToOlder(u64, ConnId),
     Log(LogDone),
     Shutdown,
     Failover,
@@ -555,13 +552,6 @@ fn deliver(core: &mut Core, input: QueuedInput) {
             Input::Connected { attempt: *attempt, result: *result }
         }
         QueuedInput::Secured(conn, channel) => return core.on_secured(*conn, *channel),
-        QueuedInput::ConnectedToOlder(attempt, conn) => {
-            core.on_input(Input::Connected { attempt: *attempt, result: Ok(*conn) });
-            if !core.stays_plain(*conn) {
-                core.on_input(Input::ReceiveEnded { conn: *conn, error: None });
-            }
-            return;
-        }
         QueuedInput::SentPart(conn) => Input::SentPart { conn: *conn },
         QueuedInput::SendFailed(conn) => Input::SendFailed { conn: *conn, error: OsError(EPIPE) },
         QueuedInput::Shutdown => Input::Shutdown,

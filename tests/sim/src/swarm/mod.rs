@@ -11,8 +11,7 @@ use engine::rng::Rng;
 pub use self::coverage::Coverage;
 use crate::cluster_sim::plan::Plan;
 use crate::features::Feature::{
-    Archive, Encryption, EventStreams, Eviction, MixedSettings, Sessions, Splits, SpreadLeaders,
-    Standby,
+    Archive, Encryption, MixedSettings, Sessions, Splits, SpreadLeaders, Standby,
 };
 use crate::features::Features;
 use crate::scenario::{Scenario, Simulation};
@@ -79,9 +78,6 @@ fn cluster_plan(seed: u64, features: Features, rng: &mut Rng) -> Plan {
         encrypts: features.has(Encryption),
         archives,
         archive_mistakes: archives && rng.below(3) == 0,
-        // Older binaries lack event streams, a cluster-wide `maxmemory`, and users.
-        upgrades: drawn.upgrades
-            && ![EventStreams, Eviction, Sessions].iter().any(|it| features.has(*it)),
         forgetful: rng.below(6) == 0,
         ..drawn
     };

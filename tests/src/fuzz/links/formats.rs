@@ -33,7 +33,7 @@ pub(crate) fn roster(random: &mut Random) -> Roster {
     let mut roster = Roster { version: Version(1 + random.below(5) as u16), ..Roster::default() };
     for _ in 0..=random.below(5) {
         let node = roster.add(address(random), DirectoryId(bytes(random)));
-        let is_pinned = roster.version >= Version::CLOSED && random.percent(70);
+        let is_pinned = roster.version >= Version(5) && random.percent(70);
         let member = roster.get_mut(node).expect("it was added");
         member.duty = *random.pick(&[Duty::Full, Duty::Drained, Duty::Leaving]);
         member.key = is_pinned.then(|| Fingerprint(bytes(random)));

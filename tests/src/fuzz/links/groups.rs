@@ -43,7 +43,7 @@ pub(super) fn case(random: &mut Random) {
     let corrupt = Entry { payload: damaged(&entry.payload, random).into(), ..entry.clone() };
     within(RESERVED_BYTES_MAX + 1_024 * (1 + corrupt.payload.len()), || {
         let _ = (payload::content(&corrupt, ShardId(0)), payload::decided(&corrupt));
-        payload::needed_version(&corrupt)
+        payload::said_version(&corrupt)
     });
 }
 
@@ -88,10 +88,11 @@ fn record() -> (Vec<Vec<u8>>, Vec<Entry>) {
 
 fn act_as_leader(leader: &mut Group, tick: u64) {
     let (next, decided) = (Index(leader.last().0 + 1), leader.committed());
-    let effects = |version| payload::encode_entry(None, (next, decided), b"effects", version);
+    let effects = |decided| payload::encode_entry(None, (next, decided), b"effects");
     let proposed = match tick {
-        80 => leader.propose(effects(Version(1))),
-        81 => leader.propose(effects(Version::NEWEST)),
+        // A decided index behind the entry needs the long header.
+        80 => leader.propose(effects(Index(next.0 + 1))),
+        81 => leader.propose(effects(decided)),
         82 => leader.propose(payload::encode_marker(decided)),
         83 => leader.propose(payload::encode_void(leader.last())),
         90 => {

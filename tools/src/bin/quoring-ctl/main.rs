@@ -133,11 +133,6 @@ enum Action {
         json: bool,
         #[command(flatten)]
         at: ServerFlags,
-        /// As in --at
-        #[arg(long, hide = true)]
-        host: Option<String>,
-        #[arg(long, hide = true)]
-        port: Option<u16>,
     },
     /// Show the cluster's history: leaders, members, settings, flushes and the archive
     Events {
@@ -264,6 +259,7 @@ enum Action {
         /// File with the new token on one line [default: standard input]
         #[arg(long)]
         file: Option<PathBuf>,
+        /// Has no effect
         #[arg(long)]
         yes_all_nodes_run_this_program: bool,
         #[command(flatten)]
@@ -452,11 +448,9 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Log { paths, full, key } => {
             log::print(&paths, &key, if full { usize::MAX } else { SHOWN_BYTES_MAX }, out)
         }
-        Action::Status { json, at, host, port } => at.server().and_then(|mut server| {
-            server.host = host.unwrap_or(server.host);
-            server.port = port.unwrap_or(server.port);
-            status::print_cluster(&server, json, out)
-        }),
+        Action::Status { json, at } => {
+            at.server().and_then(|it| status::print_cluster(&it, json, out))
+        }
         Action::Import { options, at } => import::import(&options, &at.server()?, out),
         Action::Migrate { options, at } => migrate::migrate(&options, &at.server()?, out),
         Action::Mirror { options, at } => tools::ctl::mirror::run(&options, &at.server()?, out),
@@ -488,8 +482,8 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Moved { directory, yes_the_original_is_stopped_for_good } => {
             nodes::adopt_moved(&directory, yes_the_original_is_stopped_for_good, out)
         }
-        Action::Token { directory, file, yes_all_nodes_run_this_program, key } => {
-            token::replace(&directory, file.as_deref(), yes_all_nodes_run_this_program, &key, out)
+        Action::Token { directory, file, key, .. } => {
+            token::replace(&directory, file.as_deref(), &key, out)
         }
         Action::Repair { directory, yes_i_accept_losing_acknowledged_writes, key } => {
             verify::repair(&directory, &key, yes_i_accept_losing_acknowledged_writes, out)

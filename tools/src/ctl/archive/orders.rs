@@ -86,9 +86,7 @@ pub fn update(location: &Location, catalogue: Catalogue, server: &Server) -> Res
 fn check_owner(location: &Location, catalogue: &Catalogue, server: &Server) -> Result<()> {
     let info = Info::parse(&command(server, &["INFO", "replication"])?);
     let (served, archived) = (info.data_id()?, u128::from_str_radix(&catalogue.cluster, 16)?);
-    // Older servers show the id itself.
-    let ids = [base::directory::public_id(archived), archived];
-    if !ids.iter().any(|id| served.starts_with(&format!("{id:032x}"))) {
+    if !served.starts_with(&format!("{:032x}", base::directory::public_id(archived))) {
         bail!(
             "{} is the archive of other data. CONFIG GET archive names this server's",
             location.archive

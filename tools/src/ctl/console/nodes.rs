@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use base::refusal::RefusalKind;
 
 use crate::ctl::client::{Link, Refusal, Server, Value};
 use crate::ctl::members::{Addresses, check_identity, node_of};
@@ -176,14 +175,7 @@ impl Peer {
     }
 
     fn fetch_roster(&mut self) -> Result<String> {
-        match self.query(&["NODES", "LIST"]) {
-            // Version 0.2 has no LIST.
-            Err(error) if RefusalKind::UnknownNodesCommand.is_in(&error.to_string()) => {
-                self.query(&["NODES"])
-            }
-            reply => reply,
-        }?
-        .text()
+        self.query(&["NODES", "LIST"])?.text()
     }
 
     fn fetch_info(&mut self) -> Result<Info> {

@@ -16,15 +16,13 @@ use engine::rdb_file::reader::Record;
 use engine::search::{Catalog, definition_edits};
 use engine::settings::Settings;
 use engine::system::Section;
-use engine::types::ValueType;
 use storage::archive::random_hasher;
 
 use super::replay::sequence::Command;
 use super::source::{Entry, Source, skip_checked_value};
-use crate::ctl::client::{self, Server};
+use crate::ctl::client::Server;
 use crate::ctl::indexes;
 use crate::ctl::plan::folder::setting;
-use crate::ctl::status::Info;
 
 pub(crate) const NO_DATABASE: &str = "there is no such database";
 const FOREIGN_INDEXES: &str =
@@ -39,14 +37,11 @@ pub(crate) struct Support {
 }
 
 impl Support {
-    /// Without a server, the target has the newest version, and takes values of any size.
+    /// Without a server, the target takes values of any size.
     pub(crate) fn of(server: Option<&Server>) -> Result<Support> {
-        let mut shard = Shard::new(0, random_hasher());
+        let shard = Shard::new(0, random_hasher());
         let mut pieces = PieceLimit::NONE;
         if let Some(server) = server {
-            let info = Info::parse(&client::command(server, &["INFO"])?);
-            let version = info.number("quoring_cluster_version");
-            shard.cluster_version = version.map_or(u16::MAX, |it| it as u16);
             // The user may lack the right to ask.
             let string_bytes_max =
                 setting(server, "proto-max-bulk-len").and_then(|it| it.parse().ok());
@@ -117,11 +112,7 @@ impl Support {
             Record::Key { name, .. } if entry.database >= DATABASE_COUNT as u64 => {
                 (name, NO_DATABASE.into())
             }
-            Record::Key { name, encoding, .. } => {
-                let kind = encoding.extension_type(entry.value);
-                let of_size = || self.size_refusal(entry);
-                (name, kind.and_then(|kind| self.version_refusal(kind)).or_else(of_size)?)
-            }
+            Record::Key { name, .. } => (name, self.size_refusal(entry)?),
             _ => return None,
         };
         Some(describe_key(entry.database, name, &cause))
@@ -141,8 +132,8 @@ impl Support {
         if let Some(cause) = self.pieces.refusal(encoding, value) {
             return Some(cause);
         }
-        if let Some(kind) = encoding.extension_type(value) {
-            return self.version_refusal(kind);
+        if encoding.extension_type(value).is_some() {
+            return None;
         }
         let input = &mut Input::new(value, u64::MAX);
         match rdb::foreign::skip_value(&mut input.clone(), encoding) {
@@ -153,10 +144,8 @@ impl Support {
 
     /// Whether the command edits a dictionary that is left out, or the target has none.
     pub(crate) fn lacks_dictionary(&self, Command { args, .. }: &Command<'_>) -> bool {
-        let probe = OwnedArgs::from_words([b"FT.DICTDEL", &b""[..]]);
         (args.is(0, "ft.dictadd") || args.is(0, "ft.dictdel"))
-            && (args.get(1).is_some_and(|name| self.left_out.contains(name))
-                || definition_edits(&self.shard, 0, "ft.dictdel", probe.as_args()).is_err())
+            && args.get(1).is_some_and(|name| self.left_out.contains(name))
     }
 
     /// Describes a command that cannot be replayed at the target.
@@ -175,20 +164,9 @@ impl Support {
                 format!("it has {longest} bytes, and the server takes {}", self.pieces.bytes_max)
             }
             true => "the target cannot have its dictionary".into(),
-            false => self.version_refusal(ValueType::of_group(spec.group)?)?,
+            false => return None,
         };
         Some(format!("the command {} ({cause})", spec.name.to_uppercase()))
-    }
-
-    pub(crate) fn version_refusal(
-        &self,
-        &ValueType { cluster_version, .. }: &ValueType,
-    ) -> Option<String> {
-        (cluster_version > self.shard.cluster_version).then(|| {
-            format!(
-                "it needs version {cluster_version} of the cluster: run quoring-ctl raise-version"
-            )
-        })
     }
 }
 

@@ -156,7 +156,7 @@ impl Survey<'_> {
             let name = self.link.read()?.text()?;
             let cause = match TYPES.iter().find(|kind| kind.name == name) {
                 _ if database >= DATABASE_COUNT => Some(NO_DATABASE.into()),
-                Some(kind) => self.support.version_refusal(kind),
+                Some(_) => None,
                 None if self.dumped.contains(&&*name) => {
                     doubtful.push(key);
                     continue;

@@ -1,7 +1,6 @@
-//! Tests what the log says about a series to followers and earlier releases.
+//! Tests what the log says about a series to followers.
 
 use super::*;
-use crate::replay::relay::required_version;
 use crate::replay::series::rewrite_elements;
 use crate::types::series::chunk::CHUNK_ELEMENTS;
 
@@ -15,10 +14,7 @@ fn a_raised_retention_keeps_the_expired_samples_of_a_closed_bucket() {
         (0..count).for_each(|time| run_all(&mut fixture, &format!("TS.ADD a {time} 1")));
         run_all(&mut fixture, "TS.ADD a 100 1");
         // Another shard gets the image.
-        for line in ["TS.ALTER a RETENTION 0", "RENAME a c"] {
-            let entries = fixture.entries_of(line);
-            assert_eq!(entries.iter().map(|it| required_version(&it.1)).max(), Some(10), "{line}");
-        }
+        run_all(&mut fixture, "TS.ALTER a RETENTION 0;RENAME a c");
         run_all(&mut fixture, "TS.ADD c 50 1");
         for line in ["TS.ADD c 0 1", "TS.DEL c 50 50"] {
             assert!(fixture.run(line).contains("retention period"), "{line}");
@@ -29,32 +25,21 @@ fn a_raised_retention_keeps_the_expired_samples_of_a_closed_bucket() {
 }
 
 #[test]
-fn an_expiry_is_recorded_only_if_a_sample_has_expired_and_the_version_allows_it() {
-    for (version, first_time) in [(9, 0), (10, 90)] {
-        let mut fixture = Fixture::new(1);
-        fixture.shards_mut().held_mut().for_each(|shard| shard.cluster_version = version);
-        run_all(&mut fixture, "TS.CREATE a RETENTION 30;TS.CREATE b");
-        run_all(
-            &mut fixture,
-            &format!("TS.CREATERULE a b AGGREGATION avg 50;TS.MADD a {first_time} 1 a 100 1"),
-        );
-        assert_eq!(required_version(&fixture.entries_of("TS.ALTER a RETENTION 0")[0].1), 9);
-        run_all(&mut fixture, "TS.ADD a 60 1");
-    }
+fn an_expiry_is_recorded_only_if_a_sample_has_expired() {
+    let mut fixture = Fixture::new(1);
+    run_all(&mut fixture, "TS.CREATE a RETENTION 30;TS.CREATE b");
+    run_all(&mut fixture, "TS.CREATERULE a b AGGREGATION avg 50;TS.MADD a 90 1 a 100 1");
+    run_all(&mut fixture, "TS.ALTER a RETENTION 0;TS.ADD a 60 1");
 }
 
 #[test]
-fn a_restored_expiry_keeps_the_digest_and_the_cluster_version() {
-    for version in [9, 10] {
-        let mut fixture = Fixture::new(1);
-        fixture.shards_mut().held_mut().for_each(|shard| shard.cluster_version = version);
-        run_all(&mut fixture, "TS.CREATE a RETENTION 30;TS.CREATE b");
-        run_all(&mut fixture, "TS.CREATERULE a b AGGREGATION avg 50;TS.MADD a 0 1 a 100 1");
-        let digest = fixture.run("DEBUG DIGEST-VALUE a");
-        dump_and_restore(&mut fixture, b"a");
-        assert_eq!(fixture.run("DEBUG DIGEST-VALUE a"), digest);
-        assert_eq!(required_version(&fixture.entries_of("COPY a c")[0].1), version);
-    }
+fn a_restored_expiry_keeps_the_digest() {
+    let mut fixture = Fixture::new(1);
+    run_all(&mut fixture, "TS.CREATE a RETENTION 30;TS.CREATE b");
+    run_all(&mut fixture, "TS.CREATERULE a b AGGREGATION avg 50;TS.MADD a 0 1 a 100 1");
+    let digest = fixture.run("DEBUG DIGEST-VALUE a");
+    dump_and_restore(&mut fixture, b"a");
+    assert_eq!(fixture.run("DEBUG DIGEST-VALUE a"), digest);
 }
 
 #[test]

@@ -15,7 +15,6 @@ pub static TYPE: ValueType = ValueType {
     id: 7,
     name: "TDIS-TYPE",
     module: bloom::TYPE.module,
-    cluster_version: 9,
     category: "tdigest",
     group: "tdigest",
     event_class: Classes::MODULE,

@@ -19,14 +19,8 @@ use crate::machine::toml_fault::toml_fault;
 
 /// Format 2 added directory ids, 3 addresses, 4 the election timeout, 5 the cluster version, 6 the
 /// key, 7 growth from a standalone server, 8 encrypted keys, 9 a pending split, and 10 online
-/// splits. The lowest sufficient format from 4 up is written, so that a downgrade stays possible.
+/// splits. Release 0.6.0 reads all of them.
 const FORMAT: u32 = 10;
-const FORMAT_WITHOUT_ONLINE_SPLITS: u32 = 9;
-const FORMAT_WITHOUT_SPLIT: u32 = 8;
-const FORMAT_WITHOUT_ENCRYPTION: u32 = 7;
-const FORMAT_WITHOUT_GROWTH: u32 = 6;
-const FORMAT_WITHOUT_KEY: u32 = 5;
-const FORMAT_WITHOUT_VERSION: u32 = 4;
 
 const PURPOSE: &[u8] = b"cluster";
 
@@ -73,7 +67,6 @@ struct File {
     met: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     addresses: BTreeMap<String, SocketAddr>,
-    /// Older versions ignore this, and drop it when they write the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     origin: Option<OriginFile>,
 }
@@ -176,17 +169,8 @@ impl Identity {
         let encrypted_keys = self.encrypt_keys().or_else(|| self.encrypted_keys.clone());
         let plain = self.keys.filter(|_| encrypted_keys.is_none());
         let online_splits = Some(&self.online_splits).filter(|it| !is_zero(*it));
-        let format = match (plain, version) {
-            _ if online_splits.is_some() => FORMAT,
-            _ if self.split.is_some() => FORMAT_WITHOUT_ONLINE_SPLITS,
-            _ if encrypted_keys.is_some() => FORMAT_WITHOUT_SPLIT,
-            _ if self.grown => FORMAT_WITHOUT_ENCRYPTION,
-            (Some(_), _) => FORMAT_WITHOUT_GROWTH,
-            (None, Some(_)) => FORMAT_WITHOUT_KEY,
-            (None, None) => FORMAT_WITHOUT_VERSION,
-        };
         let mut file = File {
-            format,
+            format: FORMAT,
             cluster: format!("{:032x}", self.cluster),
             key: plain.map(|keys| key_to_hex(keys.newest)),
             keys_before: plain.iter().flat_map(|keys| keys.all().skip(1)).map(key_to_hex).collect(),

@@ -9,7 +9,7 @@
 //! | `\0keep 1` or `0` | whether to log the replies of commands that change nothing |
 //! | `\0resubscribe term kind more name…` | restores subscriptions that left the leader of `term` |
 //!
-//! `\0origin` and `\0keep` need cluster version 11 (ADR 112).
+//! ADR 112 explains `\0origin` and `\0keep`.
 //!
 //! `kind` is 0 for channels, 1 for patterns and 2 for shard channels. `more` is 0 in a client's
 //! last such command, and 1 in the others.
@@ -19,7 +19,6 @@
 //! with the bits of its node's `notify-keyspace-events` as a decimal number.
 //!
 //! The user's name and generation follow the flags, except for an unrestricted `default` user.
-//! An older binary without ACLs disconnects such a client, whose permissions it could not check.
 //!
 //! These commands have no reply. When the follower itself becomes the leader, it replays its
 //! clients' queued commands as local input, using `\0resubscribe` and:
@@ -37,7 +36,7 @@
 //! | `\0A\n` | all subscriptions of `\0resubscribe` are restored |
 //! | `\0B\n` | unanswered commands were not run: resend them to the new leader |
 //! | `\0C\n` | disconnect this client |
-//! | `\0M\n` | the next value is a `\0resubscribe` for the new leader; cluster version 10 |
+//! | `\0M\n` | the next value is a `\0resubscribe` for the new leader |
 //! | `\0P\n` | the next value is a push, even if it looks like a reply |
 //! | `\0R\n` | the next value replaces the blocked command on a resend |
 //! | `\0S\n` or `\0U\n` | a subscription command is done; the client is subscribed, or not |
@@ -63,7 +62,7 @@ pub(crate) const PUSH_LETTER: u8 = b'P';
 pub(crate) const SUBSCRIBED_LETTER: u8 = b'S';
 pub(crate) const UNSUBSCRIBED_LETTER: u8 = b'U';
 
-/// Sent only for XREAD, which older binaries that lack this message never proxy.
+/// Sent only for XREAD.
 pub(crate) const RESOLVED_LETTER: u8 = b'R';
 
 /// Sent before [`GO_ON`] to a subscriber, after a planned hand-over.

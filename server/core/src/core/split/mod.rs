@@ -8,7 +8,6 @@ mod switch;
 use archive::standby::progress::Progress;
 use replication::buggify::{self, Point};
 use replication::ids::ShardId;
-use replication::version::Version;
 pub(super) use switch::{on_message_during_switch, untag};
 
 use super::{Core, spread};
@@ -27,9 +26,7 @@ const INDEXING_NS: usize = 500_000;
 const IDLE_PERIOD_NS: u64 = 20_000_000;
 
 /// Resumes what a restart has interrupted.
-pub(super) fn initialize(Core { context, store, checkpoints, replication, .. }: &mut Core) {
-    store.shards.has_slot_cursors = !replication.replicas.is_grouped()
-        || replication.roster().version >= Version::ONLINE_SPLITS;
+pub(super) fn initialize(Core { context, checkpoints, replication, .. }: &mut Core) {
     checkpoints.resume_split(context);
     let state = &mut replication.split;
     state.is_bound = context.splits.promised.is_some();

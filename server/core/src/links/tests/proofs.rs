@@ -101,7 +101,7 @@ fn who_proves_nothing_is_not_heard_and_learns_nothing() {
         shards: 0,
         address: address_of(4),
         election_timeout_ms: 300,
-        applied: Versions::UNSAID,
+        applied: Versions::OWN,
     };
     let sealed = [&b"QUORSEAL"[..], &[1; 64], &hello_of(1).encode()].concat();
     let cases = [

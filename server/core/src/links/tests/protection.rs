@@ -1,4 +1,4 @@
-//! Links inside TLS: proofs hold for one session, keys are pinned, and plain links end.
+//! Links inside TLS: proofs hold for one session, keys are pinned, and plain links are refused.
 
 use replication::group::roster::Roster;
 use replication::link::channel::{Binding, Channel, Credential};
@@ -9,10 +9,10 @@ use super::*;
 
 const KEY: Key = Key([5; 32]);
 const PINNED: Fingerprint = Fingerprint([1; 32]);
-const OLDER: Versions = Versions { least: Version(1), most: Version::SYSTEM };
+const OLDER: Versions = Versions { least: Version(1), most: Version(4) };
 
-/// Node 2 in a cluster of this version. Node 1 connects to it, and it to node 3.
-fn node(version: Version, key: Option<Key>) -> Links {
+/// Node 2. Node 1 connects to it, and it to node 3.
+fn node(key: Option<Key>) -> Links {
     let (keys, applied) = (key.map(Into::into), Versions::OWN);
     let place = LocalIdentity { keys, applied, encrypts: true, ..place(2, 0, 1) };
     let known_peers = Arc::new(InMemoryPeers::new(directory_of(2)));
@@ -20,7 +20,6 @@ fn node(version: Version, key: Option<Key>) -> Links {
     links.key_of_hashed_id = Some(KEY);
     links.set_peers(&[1, 3].map(|node| (NodeId(node), address_of(node))));
     links.begin_turn(2 * LINK_HELLO_NS_MAX);
-    links.require(version);
     links.set_pins(&pinning(PINNED));
     links
 }
@@ -72,7 +71,7 @@ fn proof_that_is_relayed_from_another_session_is_refused() {
     let own = channel(1, PINNED);
     for key in [Some(KEY), None] {
         for (other, holds) in [(own, true), (channel(2, PINNED), false), (None, false)] {
-            let mut links = node(Version::CLOSED, key);
+            let mut links = node(key);
             let heard = call(&mut links, [other, own], false, &hello(Versions::OWN));
             assert_eq!((heard.is_ok(), links.is_linked(NodeId(1))), (holds, holds));
             let error = LinkError::OtherToken { node: Some(1) };
@@ -83,7 +82,7 @@ fn proof_that_is_relayed_from_another_session_is_refused() {
 
 #[test]
 fn id_alone_proves_nothing_inside_tls() {
-    let mut links = node(Version(1), None);
+    let mut links = node(None);
     links.on_accepted(conn(0), address_of(1));
     links.on_secured(conn(0), channel(1, PINNED).unwrap());
     answer(&mut links, 0, &hello(Versions::OWN));
@@ -93,7 +92,7 @@ fn id_alone_proves_nothing_inside_tls() {
 #[test]
 fn token_with_another_key_gets_neither_link_nor_tunnel_and_hears_why() {
     for purpose in [Purpose::Link, Purpose::Client] {
-        let mut links = node(Version::CLOSED, Some(KEY));
+        let mut links = node(Some(KEY));
         let own = Hello { purpose, applied: Versions::OWN, ..hello_of(1) };
         let heard = call(&mut links, [channel(1, Fingerprint([2; 32])); 2], true, &own.encode());
         assert_eq!(links.stats.last_error(), Some(&LinkError::OtherKey { node: 1 }));
@@ -105,7 +104,7 @@ fn token_with_another_key_gets_neither_link_nor_tunnel_and_hears_why() {
 
 #[test]
 fn link_ends_when_a_later_pin_contradicts_it() {
-    let mut links = node(Version::CLOSED, Some(KEY));
+    let mut links = node(Some(KEY));
     call(&mut links, [channel(1, PINNED); 2], true, &hello(Versions::OWN)).unwrap();
     for (key, statuses) in [(PINNED, true), (Fingerprint([2; 32]), false)] {
         links.set_pins(&pinning(key));
@@ -114,45 +113,21 @@ fn link_ends_when_a_later_pin_contradicts_it() {
 }
 
 #[test]
-fn plain_link_stands_with_an_older_program_until_the_version_is_raised() {
-    let mut links = node(Version::SYSTEM, Some(KEY));
+fn release_that_cannot_encrypt_is_refused_with_the_remedy() {
+    let mut links = node(Some(KEY));
     call(&mut links, [None; 2], false, &hello(OLDER)).unwrap();
-    assert_eq!(links.protection_of(NodeId(1)), "plain");
-    links.require(Version::CLOSED);
-    assert!(!links.is_linked(NodeId(1)));
-    end_turn(&mut links);
-    call(&mut links, [None; 2], false, &hello(OLDER)).unwrap();
-    assert!(matches!(links.stats.last_error(), Some(LinkError::CannotApply { node: 1, .. })));
+    assert!(links.stats.last_error().unwrap().to_string().contains("Stop all nodes"));
     assert!(!links.is_linked(NodeId(1)));
 }
 
 #[test]
 fn programs_that_encrypt_never_speak_plain() {
-    for version in [Version::SYSTEM, Version::CLOSED] {
-        let heard = call(&mut node(version, Some(KEY)), [None; 2], true, &hello(Versions::OWN));
-        assert_eq!(heard, Err(LinkError::Plain { node: Some(2) }));
-        let mut links = node(version, None);
-        links.on_accepted(conn(0), address_of(1));
-        assert!(answer(&mut links, 0, &hello(Versions::OWN)).is_empty());
-        assert_eq!(links.stats.last_error(), Some(&LinkError::Plain { node: Some(1) }));
-    }
-    let heard = call(&mut node(Version::CLOSED, Some(KEY)), [None; 2], false, &ONLY_ASKS);
+    let heard = call(&mut node(Some(KEY)), [None; 2], true, &hello(Versions::OWN));
+    assert_eq!(heard, Err(LinkError::Plain { node: Some(2) }));
+    let mut links = node(None);
+    links.on_accepted(conn(0), address_of(1));
+    assert!(answer(&mut links, 0, &hello(Versions::OWN)).is_empty());
+    assert_eq!(links.stats.last_error(), Some(&LinkError::Plain { node: Some(1) }));
+    let heard = call(&mut node(Some(KEY)), [None; 2], false, &ONLY_ASKS);
     assert!(matches!(JoinResponse::decode(&heard.unwrap()), Some(JoinResponse::Wait(_))));
-}
-
-#[test]
-fn ended_handshake_is_followed_by_one_plain_try_before_version_5_only() {
-    for (version, tries) in [(Version::SYSTEM, [false, true]), (Version::CLOSED, [false; 2])] {
-        let mut links = node(version, Some(KEY));
-        for (index, is_plain) in (0..6).zip(tries.into_iter().cycle()) {
-            links.begin_turn(u64::from(index + 2) * LINK_HELLO_NS_MAX);
-            let attempt = end_turn(&mut links).into_iter().find_map(|output| match output {
-                Output::Connect { attempt, .. } => Some(attempt),
-                _ => None,
-            });
-            links.on_connected(attempt.unwrap(), Ok(conn(index)));
-            assert_eq!(links.is_plain_dial(conn(index)), is_plain, "try {index} at {version}");
-            links.on_ended(conn(index));
-        }
-    }
 }

@@ -79,11 +79,9 @@ impl State {
             }
             none => none.insert(Rewriter::new(chunk, self.stamp).map_err(Failure::Corrupt)?),
         };
-        while let Some(mut payload) = rewriter.next_payload().map_err(Failure::Corrupt)? {
-            if rewriter.allows_references() {
-                let block = std::mem::take(&mut payload);
-                self.extractor.add_block(&block, &mut payload).map_err(Failure::Write)?;
-            }
+        while let Some(block) = rewriter.next_payload().map_err(Failure::Corrupt)? {
+            let mut payload = Vec::new();
+            self.extractor.add_block(&block, &mut payload).map_err(Failure::Write)?;
             rewriter.write_block(&payload);
         }
         if is_last {

@@ -12,7 +12,6 @@ use base::machine::io::Output;
 use faults::Fault;
 use replication::ids::{Index, ShardId};
 use replication::log::{FollowerRetention, LogIdentity, LogReader, Readable, Shortage};
-use replication::version::Version;
 
 use super::CatchUp;
 use super::{LogCursor, RemoteReplica};
@@ -93,7 +92,6 @@ impl Replication {
     ) {
         for shard in checkpoints.take_idle_followed() {
             if let Some(replica) = self.replicas.get(shard)
-                && replica.group.version() >= Version::REQUESTED_ENTRIES
                 && let Some(leader) = replica.group.leader().filter(|it| it.0 != context.node.node)
             {
                 self.links.send(leader, ShardId(shard), &[EMPTY_ENTRY]);

@@ -10,7 +10,6 @@ use replication::buggify::{Point, takes_rare_path};
 use replication::checkpoint::catalogue::file_name;
 use replication::group::{NodeId, Role, SnapshotMeta};
 use replication::ids::{Index, ShardId};
-use replication::version::Version;
 
 use super::CatchUp;
 use super::OutgoingTransfer;
@@ -25,9 +24,6 @@ use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
-
-/// From this cluster version on, a follower is told the size of the values that it will get.
-const SIZED_TRANSFERS: Version = Version(10);
 
 impl Replica {
     /// The index after which followers need all entries, during their transfers and just after.
@@ -100,7 +96,6 @@ impl Replication {
                     *byte ^= 1;
                 }
                 if (offset, size) == (0, UNKNOWN_SIZE)
-                    && replica.group.version() >= SIZED_TRANSFERS
                     && let Some(data) = store.shards.get(shard.0.into())
                 {
                     // Too high an estimate would refuse a catch-up that fits.

@@ -6,7 +6,6 @@ use engine::system::SYSTEM_SHARD;
 use replication::group::NodeId;
 use replication::group::roster::Duty;
 use replication::ids::ShardId;
-use replication::version::Version;
 
 use super::EventRecorder;
 use super::history::{self, HistoryUpdate};
@@ -117,8 +116,7 @@ impl Replication {
         let voters = &system_replica.group.members().voters;
         let is_responsive =
             |node: &&NodeId| node.0 == context.node.node || self.links.is_heard(**node);
-        system_replica.group.version() >= Version::SETTINGS
-            && self.may_edit_system(context, store)
+        self.may_edit_system(context, store)
             && store.log_full_error().is_none()
             && voters.iter().filter(is_responsive).count() > voters.len() / 2
     }

@@ -17,7 +17,7 @@ use super::slow_disk::is_far_slower;
 use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
 use crate::mesh::fitness::{DiskReport, FitnessRanking, UnfitReason};
-use crate::mesh::kinds::{DISK_FULL, FITNESS};
+use crate::mesh::kinds::FITNESS;
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
@@ -204,7 +204,6 @@ impl Membership {
                 fitness.peer_latencies_us.insert(node, u32::from_le_bytes([a, b, c, d]));
                 UnfitReason::from_code(reason)
             }
-            [DISK_FULL] => Some(UnfitReason::DiskFull),
             _ => None,
         };
         fitness.unfit_peers.extend(reason.map(|it| (node, (it, until_ns))));
@@ -251,10 +250,6 @@ impl Membership {
         let code = reason.map_or(0, |it| it as u8);
         let is_outgrown = self.fitness.has_announced_outgrown.into();
         self.send_to_all(links, &[code, a, b, c, d, is_outgrown, FITNESS]);
-        if reason == Some(UnfitReason::DiskFull) {
-            // Older programs know only this message.
-            self.send_to_all(links, &[DISK_FULL]);
-        }
     }
 
     pub(crate) fn send_to_all(&mut self, links: &mut Links, message: &[u8]) {

@@ -12,7 +12,6 @@ use faults::Fault;
 use replication::group::roster::{Duty, RosterEntry};
 use replication::group::{Members, NodeId};
 use replication::link::hello::{DirectoryId, NameTag};
-use replication::version::Version;
 
 use super::limits::REPLACE_AFTER_SILENCE_NS;
 use crate::context::Context;
@@ -67,7 +66,7 @@ impl Replication {
             .roster()
             .nodes
             .iter()
-            .filter(|it| it.directory != directory && self.is_healing_enabled(context));
+            .filter(|it| it.directory != directory && context.config.healing().is_enabled);
         let same_name = others.filter(|member| name_tag(context, member) == directory.name_tag());
         let check = |member: &RosterEntry| match self.silence_ns(member.node) {
             REPLACE_AFTER_SILENCE_NS.. => Ok(member.node),
@@ -139,7 +138,7 @@ impl Replication {
     /// The successor or spare of a node that has been silent for long enough.
     fn replacement_for(&self, context: &Context, node: NodeId) -> Option<NodeId> {
         let silence = self.membership.health.silences.get(&node)?;
-        if silence.duration_ns < REPLACE_AFTER_SILENCE_NS || !self.is_healing_enabled(context) {
+        if silence.duration_ns < REPLACE_AFTER_SILENCE_NS || !context.config.healing().is_enabled {
             return None;
         }
         self.successor_of(context, node).or_else(|| {
@@ -154,7 +153,7 @@ impl Replication {
     fn successor_of(&self, context: &Context, node: NodeId) -> Option<NodeId> {
         let tag = name_tag(
             context,
-            self.roster().get(node).filter(|_| self.is_healing_enabled(context))?,
+            self.roster().get(node).filter(|_| context.config.healing().is_enabled)?,
         );
         let mut newer_nodes =
             self.roster().nodes.iter().rev().take_while(|member| member.node > node);
@@ -174,15 +173,12 @@ impl Replication {
     fn is_past_dead_timeout(&self, context: &Context, node: NodeId) -> bool {
         let timeout_ms = context.config.healing().dead_node_timeout_ms;
         let timeout_ns = timeout_ms.map(|ms| (ms * 1_000_000).max(REPLACE_AFTER_SILENCE_NS));
-        self.is_healing_enabled(context) && timeout_ns.is_some_and(|ns| self.silence_ns(node) >= ns)
+        context.config.healing().is_enabled
+            && timeout_ns.is_some_and(|ns| self.silence_ns(node) >= ns)
     }
 
     fn silence_ns(&self, node: NodeId) -> u64 {
         self.membership.health.silences.get(&node).map_or(0, |silence| silence.duration_ns)
-    }
-
-    fn is_healing_enabled(&self, context: &Context) -> bool {
-        context.config.healing().is_enabled && self.roster().version >= Version::SETTINGS
     }
 }
 

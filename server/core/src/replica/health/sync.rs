@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use base::limits::GOSSIP_NS;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
-use replication::version::Version;
 
 use super::limits::{
     ADDRESS_CONFIRM_NS_MAX, CAUGHT_UP_NS_MAX, FALLEN_BEHIND_NS, ISOLATED_NS, SYNC_SAMPLE_NS,
@@ -139,7 +138,7 @@ impl Replication {
             node_ids.chain([local_health.state as u8, is_locating.into(), HEALTH]).collect();
         health.announced = local_health;
         health.next_gossip_ns = now_ns + GOSSIP_NS;
-        for (node, _) in self.links.peers_supporting(Version::SETTINGS) {
+        for (node, _) in self.links.linked_peers() {
             self.links.send(node, ShardId(0), &message);
         }
     }

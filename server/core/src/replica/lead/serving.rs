@@ -3,6 +3,7 @@
 //!
 //! A leader epoch is one period in which this node leads all shards. The coordinator is core 0.
 
+use crate::replica::upgrade::NOT_RAISED;
 use base::limits::UNCOMMITTED_BYTES_MAX;
 use base::refusal::RefusalKind;
 use engine::command::call::{Run, ServerCommand};
@@ -53,6 +54,7 @@ impl Replication {
             }
             _ if leader_view.is_own => Serving::Waits,
             None if self.handover.awaits_leader() => Serving::Waits,
+            _ if self.awaits_raise() => Serving::AsReplica(None),
             leader => Serving::AsReplica(leader),
         }
     }
@@ -97,6 +99,7 @@ impl Replication {
         }
         let incomplete = context.bars_logins.then_some(RefusalKind::Incomplete.text());
         match self.leadership.serving() {
+            Serving::AsReplica(_) if self.awaits_raise() => Some(NOT_RAISED),
             // With per-shard leaders, other shards are served even while shard 0 has no leader.
             _ if self.has_any_shard_leader() => incomplete,
             Serving::AsReplica(None) => Some("no node leads"),

@@ -13,8 +13,8 @@ use replication::group::{Group, NodeId, Role};
 use super::Serving;
 use crate::context::Context;
 use crate::replica::Replication;
+use crate::replica::busy::AUDIENCE_INTERVAL_NS;
 use crate::replica::leadership::Mode;
-use crate::replica::stall_warnings::AUDIENCE_INTERVAL_NS;
 
 const TIMEOUT_TICKS: u64 = GROUP_ELECTION_TICKS as u64;
 

@@ -215,7 +215,9 @@ impl Replication {
     ) {
         let can_begin = epoch > self.leadership.last_ended_epoch
             && (self.matches_report(context, store, number) || Fault::ServesAtOnce.is_injected())
-            && self.replicas.is_caught_up();
+            && self.replicas.is_caught_up()
+            // The coordinator begins another epoch once the raises are committed.
+            && !self.raise_groups(context);
         if !can_begin {
             self.leadership.epoch = epoch.next();
             context.notify_other_cores(&CoordinatorMessage::Ended { period: epoch });

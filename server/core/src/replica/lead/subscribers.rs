@@ -8,7 +8,6 @@ use base::limits::{RESUBSCRIBE_PERIODS_MAX, RESUBSCRIBE_QUIET_NS_MIN};
 use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::{ShardId, Term};
-use replication::version::Version;
 
 use super::SubscriberWait;
 use super::barrier::Reason;
@@ -22,7 +21,7 @@ impl Replication {
     /// At the old leader's coordinator, just before the transfer.
     pub(super) fn announce_subscribers(&mut self, context: &mut Context, to: NodeId, count: u64) {
         let Some(group) = self.replicas.get(0).map(|replica| &replica.group) else { return };
-        if count == 0 || group.version() < Version::MOVED_SUBSCRIBERS {
+        if count == 0 {
             return;
         }
         let term = group.term();

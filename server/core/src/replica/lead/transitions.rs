@@ -56,7 +56,7 @@ impl Replication {
             replica.dependencies.clear();
         }
         sync_next_index(store, shard, replica);
-        apply_cluster_version(context, store, shard.0, replica);
+        apply_cluster_version(store, shard.0, replica);
         let core = context.id;
         let shard = shard.0;
         let node = context.node.node;
@@ -292,7 +292,7 @@ pub(crate) fn advance_replica_state(
         // Check the term: entries appended by another leader were not executed here.
         ReplicaState::Serving { term: served_term } if is_leader && term == served_term => {
             sync_next_index(store, shard, replica);
-            apply_cluster_version(context, store, shard.0, replica);
+            apply_cluster_version(store, shard.0, replica);
             false
         }
         ReplicaState::Rebuilding { after, ordered: false }

@@ -1,5 +1,5 @@
 //! Each node's endpoint: its host and port for clients. Nodes announce theirs periodically. INFO,
-//! ROLE and NODES show it, and FAILOVER accepts it. Older versions ignore the message.
+//! ROLE and NODES show it, and FAILOVER accepts it.
 
 use std::collections::BTreeMap;
 

@@ -24,7 +24,7 @@ use crate::replica::leadership::{Leadership, Mode};
 use crate::replica::members::plan::members_for_change;
 use crate::replica::members::versions::check_version_raise;
 use crate::replica::split::restart::check_split;
-use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
+use crate::replica::spread::limits::SPREAD_NODES_MAX;
 use crate::store::Store;
 
 const CHANGE_IN_PROGRESS: &str = "another change is under way";
@@ -226,13 +226,6 @@ impl Replication {
         if members.roster.nodes.len() >= (max_nodes + replaced.len()).min(SPREAD_NODES_MAX) {
             return Err(format!("a cluster has {max_nodes} nodes at most"));
         }
-        if members.roster.nodes.len() >= NARROW_NODES_MAX && members.roster.version < Version::WIDE
-        {
-            return Err(format!(
-                "more than {NARROW_NODES_MAX} nodes need version 7 of the cluster. Upgrade all \
-                 nodes, then run quoring-ctl raise-version"
-            ));
-        }
         match members.learners[..] {
             [second] if awaits_third_node(context, members) && self.is_nearly_caught_up(second) => {
                 Ok(())
@@ -363,9 +356,8 @@ impl Replication {
         request: &join_protocol::JoinRequest,
     ) -> join_protocol::JoinResponse {
         let shards = context.shard_count() as u16;
-        // The setting may predate a split. Older binaries could not start with it after joining.
-        let takes_more = request.shards < shards && request.applied.most >= Version::LOADING;
-        if request.shards != 0 && request.shards != shards && !takes_more {
+        // The setting may predate a split, so a smaller number is ignored.
+        if request.shards > shards {
             let requested = request.shards;
             return join_protocol::JoinResponse::Wait(format!(
                 "the cluster has {shards} shards, not {requested}: leave out --shards"
@@ -375,7 +367,9 @@ impl Replication {
         if let Some(error) = request.differs_in_timeout(local_timeout_ms) {
             return join_protocol::JoinResponse::Wait(error);
         }
-        if let Some(error) = request.lacks_version(self.roster().version) {
+        if let Some(error) =
+            request.lacks_version(self.roster().version.max(Version::OLDEST_SERVED))
+        {
             return join_protocol::JoinResponse::Wait(error);
         }
         if let Some(cluster) = self.welcome(context, request.directory) {
@@ -389,9 +383,7 @@ impl Replication {
                 roster: self.roster().clone(),
             });
         }
-        if self.shares_settings(context)
-            && let Some(refusal) = self.settings.check_joining_node(context, request.capabilities)
-        {
+        if let Some(refusal) = self.settings.check_joining_node(context, request.capabilities) {
             return refusal;
         }
         let (address, directory) = (request.address, request.directory);

@@ -17,7 +17,6 @@ use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
-use replication::version::Version;
 
 use super::Membership;
 use super::peers::roster_of;
@@ -359,9 +358,6 @@ fn is_caught_up_on_core(
 
 /// The members with the keys of linked nodes pinned, if that changes any (`docs/adr/0048`).
 fn with_pinned_keys(links: &Links, context: &Context, members: &Members) -> Option<Members> {
-    if members.roster.version < Version::CLOSED {
-        return None;
-    }
     let mut target = members.clone();
     for member in &mut target.roster.nodes {
         member.key = match member.node.0 == context.node.node {

@@ -1,7 +1,7 @@
 //! The cluster as cluster clients and Sentinel clients see it. Every core can make the view by
 //! itself, so a storm of reconnecting clients sends no message between cores.
 //!
-//! A node is in the view once it has announced itself. Older versions never do.
+//! A node is in the view once it has announced itself.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -5,9 +5,8 @@
 //! Invariant: data is never sent to a node that does not support its version. As soon as a core has
 //! an entry or checkpoint that declares a version, its links require that version of peers.
 
-use faults::Fault;
 use replication::group::Work;
-use replication::group::payload::needed_version;
+use replication::group::payload::said_version;
 use replication::group::roster::Roster;
 use replication::ids::ShardId;
 use replication::version::{UnsupportedVersion, Version};
@@ -72,7 +71,7 @@ pub(crate) fn accept_versions(
     work: &Work,
 ) -> bool {
     let installed = work.install.as_ref().map(|base| (base.index, base.members.roster.version));
-    let entries = work.entries.iter().map(|entry| (entry.index.0, needed_version(entry)));
+    let entries = work.entries.iter().map(|entry| (entry.index.0, said_version(entry)));
     for (index, version) in installed.into_iter().chain(entries) {
         if let Err(error) = UnsupportedVersion::check(context.config.applied, version) {
             context.fail_replica(shard, &format!("entry {index} requires {error}"));
@@ -124,24 +123,9 @@ pub(crate) fn check_version_raise(
     Ok(version)
 }
 
-/// The format version allowed for the shard's next entry.
-pub(crate) fn emitted_version(context: &Context, replica: &Replica) -> Version {
-    match Fault::EmitsUnraised.is_injected() {
-        false => replica.group.version(),
-        true => context.config.applied.most,
-    }
-}
-
-/// Disables the features that the cluster version does not allow yet, in a shard held here.
-pub(crate) fn apply_cluster_version(
-    context: &Context,
-    store: &mut Store,
-    shard: u16,
-    replica: &Replica,
-) {
+/// Tells a shard that is held here which formats it may write.
+pub(crate) fn apply_cluster_version(store: &mut Store, shard: u16, replica: &Replica) {
     if let Some(data) = store.shards.get_mut(usize::from(shard)) {
-        data.cluster_version = emitted_version(context, replica).0;
-        data.system.awaits_version = emitted_version(context, replica) < Version::SYSTEM;
-        data.system.awaits_login_rules = emitted_version(context, replica) < Version::CLOSED;
+        data.cluster_version = replica.group.version().0;
     }
 }

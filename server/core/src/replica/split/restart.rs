@@ -19,7 +19,6 @@ use base::refusal::RefusalKind;
 use faults::Fault;
 use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
-use replication::version::Version;
 
 use super::state::is_online;
 use super::{SplitCut, SplitState};
@@ -38,9 +37,6 @@ use crate::store::Store;
 /// while commands are paused. The second is shorter than a command's own timeout.
 pub(super) const SPLIT_ASKED_NS_MAX: u64 = 10_000_000_000;
 const SPLIT_HELD_NS_MAX: u64 = 2_000_000_000;
-
-const ARCHIVE_VERSION_ERROR: &str = "with an archive this needs version 9 of the cluster. Upgrade \
-    all nodes, then run quoring-ctl raise-version";
 
 impl Replication {
     /// Advances a split, on each tick of every core. A peer that connects with more shards has
@@ -280,19 +276,13 @@ pub(crate) fn check_split(
             )
         }
         _ if !context.config.is_member() => "a detached directory does not split".into(),
-        _ if roster.version < Version::WIDE => "this needs version 7 of the cluster. Upgrade \
-                                                    all nodes, then run quoring-ctl raise-version"
-            .into(),
         _ if roster.layout.leaders == Leaders::Spreading => {
             RefusalKind::Busy.because("leaders are being spread")
         }
         _ if roster.layout.is_spread() && !is_online => format!(
-            "spread leaders split into a multiple of their {current_count} shards, from cluster \
-             version 9 on. Otherwise run quoring-ctl leaders together first"
+            "spread leaders split into a multiple of their {current_count} shards. For another \
+             number, run quoring-ctl leaders together first"
         ),
-        _ if context.config.archive.is_on() && roster.version < Version::ARCHIVED_SPLITS => {
-            ARCHIVE_VERSION_ERROR.into()
-        }
         _ if !members.learners.is_empty() => RefusalKind::Busy.because("a node is joining"),
         _ if roster.nodes.iter().any(|member| member.duty == Duty::Leaving) => {
             RefusalKind::Busy.because("a node is being removed")
@@ -308,9 +298,6 @@ fn accept_split_plan(
     plan: SplitPlan,
     restart_check: Result<(), String>,
 ) -> Result<(), String> {
-    if context.config.archive.is_on() && plan.members.roster.version < Version::ARCHIVED_SPLITS {
-        return Err(ARCHIVE_VERSION_ERROR.into());
-    }
     // A restart may replay the roster of an earlier attempt.
     let node_state = context.host.acquaintances();
     let revision = plan.members.roster.layout.revision;

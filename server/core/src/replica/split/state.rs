@@ -1,11 +1,11 @@
 //! A core's state of an online split.
 
+use crate::replica::upgrade;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::machine::online_split::SplitHistory;
 use replication::group::NodeId;
 use replication::group::roster::{Layout, Roster, Split};
-use replication::version::Version;
 
 use crate::mesh::message::GroupMessages;
 use crate::mesh::split::{CoreStatus, Goal, Parent, PeerStep, ShardEnd, Vote};
@@ -125,5 +125,5 @@ impl SplitState {
 /// Whether the roster's split is made online. Any other restarts the nodes.
 pub(crate) fn is_online(roster: &Roster, shard_count: usize) -> bool {
     let (Split::Asked(count) | Split::Decided(count)) = roster.layout.split else { return false };
-    roster.version >= Version::ONLINE_SPLITS && usize::from(count).is_multiple_of(shard_count)
+    !upgrade::splits_only_by_restart(roster) && usize::from(count).is_multiple_of(shard_count)
 }

@@ -5,9 +5,6 @@ use base::limits::GOSSIP_NS;
 /// The node limit. Every node connects to all others, and votes in shard 0.
 pub(crate) const SPREAD_NODES_MAX: usize = 128;
 
-/// The node limit at cluster version 6, where the member list must fit a checkpoint's header.
-pub(crate) const NARROW_NODES_MAX: usize = 32;
-
 /// A command waits so long for a leader of its shard, or three election timeouts if that is
 /// longer. Then it gets CLUSTERDOWN. Most clients give up after two seconds.
 pub(crate) const LEADER_WAIT_NS_MAX: u64 = 1_500_000_000;

@@ -120,6 +120,10 @@ impl Replication {
                 made_progress =
                     replica.group.propose(marker).is_ok() && this.propose_current_roster(replica);
             });
+        } else if replica.needs_raise() {
+            self.with_replica(shard, |_, replica| {
+                made_progress = replica.propose_raise(context, shard)
+            });
         } else if is_applied {
             self.spread.local_shards[usize::from(shard)] = LocalShardState::default();
             self.handover.remove_shard(shard);

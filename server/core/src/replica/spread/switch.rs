@@ -12,7 +12,6 @@ use base::limits::GROUP_ELECTION_TICKS;
 use base::refusal::RefusalKind;
 use replication::group::roster::{Duty, Layout, Leaders};
 use replication::group::{Members, NodeId, Role};
-use replication::version::Version;
 
 use super::Spread;
 use crate::context::Context;
@@ -21,8 +20,6 @@ use crate::replica::leadership::Mode;
 use crate::replica::members::Membership;
 use crate::replica::shard::Replica;
 
-const OLD_VERSION_ERROR: &str =
-    "this needs version 6 of the cluster. Upgrade all nodes, then run quoring-ctl raise-version";
 const CLUSTER_DISABLED_ERROR: &str =
     "only cluster clients can use spread leaders. Start all nodes with --cluster-enabled yes";
 
@@ -132,7 +129,6 @@ impl Membership {
         let unsupported =
             members.roster.nodes.iter().find(|member| !is_cluster_enabled(member.node));
         Err(match unsupported {
-            _ if members.roster.version < Version::SPREAD => OLD_VERSION_ERROR.into(),
             _ if context.shard_count() == 1 => "the cluster has only one shard".into(),
             _ if !members.learners.is_empty() => RefusalKind::Busy.because("a node is joining"),
             Some(_) if !context.config.discovery.cluster_enabled => CLUSTER_DISABLED_ERROR.into(),

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! message := 0 key …  (hot keys)  |  1 key …  (asks for copies)  |  2 key image  (a copy)
-//!          |  3 key …  (asks the leader to log these keys again; cluster version 10)
+//!          |  3 key …  (asks the leader to log these keys again)
 //! key     := db:u16 length:u16 bytes
 //! ```
 
@@ -16,7 +16,6 @@ use engine::keyspace::{Entry, Space};
 use engine::tier::Residency;
 use replication::group::NodeId;
 use replication::ids::ShardId;
-use replication::version::Version;
 
 use super::state::Waiter;
 use crate::core::Core;
@@ -112,7 +111,7 @@ pub(super) fn repair(core: &mut Core, id: u16) {
 
 /// Asks the leader for the values whose edits this node has skipped.
 pub(super) fn request_rewrites(core: &mut Core, id: u16) {
-    if core.replication.replicas.get(id).is_none_or(|it| it.group.version() < Version::REWRITES) {
+    if core.replication.replicas.get(id).is_none() {
         return;
     }
     let Core { context, store, cold, .. } = core;
@@ -238,9 +237,7 @@ fn accept_copy(core: &mut Core, key: Box<[u8]>, image: Vec<u8>) {
 }
 
 fn broadcast(Core { context, replication, .. }: &mut Core, shard: u16, mut message: Vec<u8>) {
-    let Some(replica) =
-        replication.replicas.get(shard).filter(|it| it.group.version() >= Version::VALUE_FILES)
-    else {
+    let Some(replica) = replication.replicas.get(shard) else {
         return;
     };
     let members = replica.group.members();

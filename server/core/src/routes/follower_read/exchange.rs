@@ -3,7 +3,6 @@
 
 use replication::group::NodeId;
 use replication::ids::ShardId;
-use replication::version::Version;
 
 use super::state::{Exchange, Phase, Preparation, broadcast};
 use crate::context::Context;
@@ -11,8 +10,6 @@ use crate::mesh::routing::follower_read::{Fallback, ReadPoint, ReadPointMessage,
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 
-/// The first version whose programs answer a query.
-const QUERY_VERSION: Version = Version(9);
 /// The least time between queries. Each wakes every core of both nodes.
 const QUERY_INTERVAL_NS: u64 = 1_000_000;
 /// A core of the leader compares each of its shards with all others, in about a nanosecond each.
@@ -30,7 +27,7 @@ impl Exchange {
         let is_idle = !self.is_wanted && matches!(self.phase, Phase::Idle);
         let leader = match serving {
             Serving::AsReplica(Some(node)) if !is_idle => {
-                replication.links.applied_by(node).map(|versions| (node, versions.most))
+                Some(node).filter(|node| replication.links.is_linked(*node))
             }
             _ => None,
         };
@@ -48,7 +45,6 @@ impl Exchange {
         let has_waited = |since_ns, timeouts| now_ns > since_ns + timeouts * timeout_ns;
         let fallback = match leader {
             None if !is_idle && has_waited(seen_ns, GIVE_UP_AFTER_TIMEOUTS) => Fallback::Unordered,
-            Some((_, version)) if version < QUERY_VERSION => Fallback::Unordered,
             _ if has_waited(self.awaited_since_ns, PROXY_AFTER_TIMEOUTS) => Fallback::Leader,
             _ => Fallback::Wait,
         };
@@ -56,13 +52,13 @@ impl Exchange {
             broadcast(context, &ReadPointMessage::Fallback(fallback));
             if fallback == Fallback::Unordered && !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!(
-                    "no leader, or one of an older release: reads at this follower are ordered \
+                    "no leader: reads at this follower are ordered \
                      only within a shard. INFO counts them in quoring_unordered_reads"
                 );
             }
         }
-        let Some((leader, version)) = leader else { return };
-        let can_ask = version >= QUERY_VERSION && !replication.leadership.routes_by_slot();
+        let Some(leader) = leader else { return };
+        let can_ask = !replication.leadership.routes_by_slot();
         self.has_warned &= !can_ask;
         if !can_ask || has_waited(self.attempt_since_ns, GIVE_UP_AFTER_TIMEOUTS) {
             self.abandon(context);

@@ -64,9 +64,7 @@ impl Core {
         }
         self.reject_busy_waiters();
         self.jobs.end_turn(&mut self.context);
-        if self.scripts.may_stall() {
-            self.replication.warn_of_stall(&self.context);
-        }
+
         self.scripts.end_turn(&self.jobs);
         large::reply_to_pause_requests(self);
         self.jobs.is_active |= !self.waiting.for_script.is_empty();

@@ -39,9 +39,6 @@ const CANCELS_PER_TICK_MAX: usize = 16;
 /// A client that has closed its side may still read, so its query may run for this long.
 const HALF_CLOSED_NS: u64 = 1_000_000_000;
 
-/// After this time, queries try again whether all leaders of shards score tags.
-const UNSCORED_TAGS_NS: u64 = 10_000_000_000;
-
 /// Whether a label query takes a trip instead, since LATEST may read a source in another shard.
 #[inline(never)]
 pub(crate) fn needs_all_shards(
@@ -71,7 +68,7 @@ pub(crate) fn start(
         true => core.context.settings.search_request(command, connection.db, args),
         false => Err(CommandError::from_text(too_many_queries_error())),
     };
-    let mut request = match request {
+    let request = match request {
         Ok(request) => request.with_memory_check(core.context.settings.can_spare),
         Err(mut error) => {
             if command != Command::Labels {
@@ -83,9 +80,6 @@ pub(crate) fn start(
             });
         }
     };
-    if core.context.now.mono_ns < core.searches.unscored_tags_until_ns {
-        request.ignore_tag_scores();
-    }
     let query = Query {
         deadline_ns: core.context.now.mono_ns + request.timeout_ms * 1_000_000,
         request: Arc::new(request),
@@ -290,9 +284,6 @@ pub(super) fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>)
     else {
         return;
     };
-    if query.as_ref().is_some_and(|it| it.request.are_tag_scores_refused()) {
-        core.searches.unscored_tags_until_ns = core.context.now.mono_ns + UNSCORED_TAGS_NS;
-    }
     // Its merge may still be running on a thread.
     query.iter().for_each(|query| query.request.cancel());
     let origin = core.context.id;

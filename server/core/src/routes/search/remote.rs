@@ -31,32 +31,6 @@ use crate::replica::Replication;
 /// The minimum and maximum of the backoff between polls.
 const RETRY_NS: (u64, u64) = (50_000_000, 1_600_000_000);
 
-/// Binaries for this cluster version score tags.
-const SCORED_TAGS_VERSION: u16 = 10;
-
-/// Fails if `node` could not parse the query. It would ask for it again, until the timeout.
-pub(crate) fn check_version(
-    replication: &Replication,
-    node: NodeId,
-    task: &Task,
-) -> Result<(), Failure> {
-    let version = task.query.request.cluster_version();
-    let supports =
-        |version| replication.links.applied_by(node).is_none_or(|it| it.most.0 >= version);
-    if task.query.request.scores_tags() && !supports(SCORED_TAGS_VERSION) {
-        task.query.request.refuse_tag_scores();
-        return Err(Failure::Retry);
-    }
-    match supports(version) {
-        true => Ok(()),
-        false => Err(format!(
-            "ERR This query needs a binary for cluster version {version} at node {}: upgrade it",
-            node.0
-        )
-        .into()),
-    }
-}
-
 /// Sends a task's query to `node`, or polls for its result with exponential backoff.
 pub(super) fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mut Task) {
     let (now_ns, query) = (context.now.mono_ns, &task.query);
@@ -183,10 +157,8 @@ fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
     // A label query has its database in place of an index id.
     let db = if kind == search::request::Command::Labels { u16::from(*index.first()?) } else { 0 };
     let db = Some(db).filter(|db| usize::from(*db) < engine::limits::DATABASE_COUNT)?;
-    let mut request = context.settings.search_request(kind, db, args).ok()?;
-    if request.parser_id().to_le_bytes() != index {
-        request.ignore_tag_scores();
-    }
+    let request = context.settings.search_request(kind, db, args).ok()?;
+
     (request.parser_id().to_le_bytes() == index).then(|| Query {
         request: Arc::new(request.with_memory_check(context.settings.can_spare)),
         command: Arc::new(command),

@@ -93,10 +93,7 @@ impl Task {
             }
             (RoutingDecision::Run | RoutingDecision::Wait, _) => {}
             (_, Requester::Node(_)) => return Err(Failure::Retry),
-            (RoutingDecision::Moved(node), _) => {
-                remote::check_version(&core.replication, node, self)?;
-                remote::ask(core, node, self)
-            }
+            (RoutingDecision::Moved(node), _) => remote::ask(core, node, self),
             (RoutingDecision::Down, _) => return Err(SHARD_DOWN.into()),
         }
         let released = core.store.released[usize::from(self.shard)];

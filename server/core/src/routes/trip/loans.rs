@@ -115,7 +115,7 @@ impl Core {
         }
         for &shard in shards.iter().filter(|shard| self.context.owns_shard((**shard).into())) {
             if let Some(replica) = self.replication.replicas.get_mut(shard) {
-                apply_cluster_version(&self.context, &mut self.store, shard, replica);
+                apply_cluster_version(&mut self.store, shard, replica);
             }
         }
         shards

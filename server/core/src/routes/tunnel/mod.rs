@@ -41,7 +41,7 @@ use self::follower::{
     acts_through_log, affects_tracking, execution_site, is_repeatable, refuse_in_transaction,
     shows_data,
 };
-use self::redirect::{old_leader_scope_error, redirect_to_leader};
+use self::redirect::redirect_to_leader;
 use self::session::session_of;
 use self::upstream::resume_upstream;
 use crate::admin::hello::apply_login;
@@ -80,9 +80,7 @@ impl Core {
         let is_leaving =
             self.replication.handover.stops() || self.replication.membership.is_excluded();
         let refusal = || is_leaving.then(|| self.replication.follower_error(connection, spec))?;
-        let unscoped =
-            || old_leader_scope_error(&self.context, &self.replication, connection, spec);
-        if let Some(text) = moved.or_else(refusal).or_else(unscoped) {
+        if let Some(text) = moved.or_else(refusal) {
             self.context.measures.calls.reject(spec);
             return self.reject_command(connection, args, text.into_bytes().into());
         }
@@ -408,7 +406,7 @@ impl Core {
         };
         match (&mut connection.tunnel, result) {
             (Some(tunnel), Ok(conn)) if tunnel.upstream.is_connecting(attempt) => {
-                let (local_hello, authenticator) = replication.links.begin_tunnel(conn, node);
+                let (local_hello, authenticator) = replication.links.begin_tunnel(node);
                 let authenticator = authenticator.map(Box::new);
                 let opening = authenticator.as_ref().map(|authenticator| authenticator.call());
                 tunnel.preface = opening.unwrap_or_else(|| local_hello.encode().to_vec());

@@ -14,7 +14,6 @@ use engine::command::spec::CommandSpec;
 use engine::slot::slot_of;
 use faults::Fault;
 use replication::group::NodeId;
-use replication::version::Version;
 
 use super::follower::execution_site;
 use crate::connection::Connection;
@@ -73,22 +72,6 @@ pub(crate) fn redirect_to_core(
         true => moved_error(slot, &local_endpoint.for_core(context.id)),
         false => moved_error(slot, &local_endpoint.for_slot(slot, context.shard_count())),
     })
-}
-
-/// The error for a command that should cover only the shards of this per-core port, if the leader
-/// is too old to know that and would run it on all shards.
-pub(crate) fn old_leader_scope_error(
-    context: &Context,
-    replication: &Replication,
-    connection: &Connection,
-    spec: &CommandSpec,
-) -> Option<String> {
-    let leader_versions = replication.links.applied_by(replication.leadership.leader(context)?)?;
-    let is_scoped = connection.scope.is_some() && spec.is_per_endpoint();
-    (is_scoped
-        && leader_versions.most < Version::SPREAD
-        && execution_site(connection, spec) == Place::Primary)
-        .then(|| "ERR The leader runs an older program, which knows no ports of cores".into())
 }
 
 pub(crate) const SHARD_DOWN: &str = "CLUSTERDOWN The cluster is down";

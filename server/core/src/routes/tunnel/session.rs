@@ -46,7 +46,7 @@ pub(crate) fn session_of(connection: &Connection) -> Vec<u8> {
     ];
     let flags: Vec<u8> = flags.iter().filter_map(|&(is_set, it)| is_set.then_some(it)).collect();
     let flags: &[u8] = if flags.is_empty() { b"-" } else { &flags };
-    // The scope (a per-core port's shard range) comes first, where older versions ignore it.
+    // The scope (a per-core port's shard range) comes first.
     let scope = connection.scope.map_or(String::new(), |(first, end)| format!("{first}:{end}:"));
     let classes = match connection.listening.classes {
         Classes(0) => String::new(),

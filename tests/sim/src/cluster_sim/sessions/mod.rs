@@ -213,10 +213,7 @@ impl World {
         let now = self.doubt_disconnects(machine);
         let [version, unlogged, _oversized, skipped, overdue, _withheld] =
             std::array::from_fn(|at| now[at] != before[at]);
-        version && (self.plan.upgrades || self.plan.grows)
-            || unlogged && has_unlogged
-            || skipped
-            || overdue
+        version && self.plan.grows || unlogged && has_unlogged || skipped || overdue
     }
 
     fn sees_spread_leaders(&self, machine: usize) -> bool {

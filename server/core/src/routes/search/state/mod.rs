@@ -54,8 +54,6 @@ pub(crate) struct Searches {
     pub first_shard: usize,
     /// The growth of all tasks since free memory was last checked.
     pub unchecked_bytes: usize,
-    /// Until then tags do not score, since a node of an earlier release has led a shard.
-    pub unscored_tags_until_ns: u64,
 }
 
 /// A command of this core's client.
