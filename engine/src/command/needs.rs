@@ -11,7 +11,7 @@ use crate::tier::needs::Residency;
 use crate::tier::reference::Slot;
 use crate::value::limits::EncodingLimits;
 
-/// Whether a command may use the values of its keys. That is assumed unless its row denies it.
+/// Whether a command may read the values of its keys. It may, unless its row says otherwise.
 pub fn needs_values(spec: &CommandSpec, args: Args<'_>) -> bool {
     let properties = spec.properties;
     if properties.has(Property::ReadsValueByOption) {
@@ -30,7 +30,7 @@ fn destination_of(spec: &CommandSpec) -> Option<u32> {
 }
 
 impl Shards {
-    /// Visits the entries whose values a command needs, as far as their shards are held.
+    /// Visits the entries whose values a command needs. Skips the shards that are not held here.
     #[inline]
     pub fn needed_entries<'a>(
         &'a self,
@@ -88,7 +88,7 @@ impl Shards {
         self.load_for_command(db, spec, args, &settings.encoding)
     }
 
-    /// Loads the values that a command needs. Blocks.
+    /// Loads the values that a command needs, and blocks the thread until they are read.
     pub(crate) fn load_for_command(
         &mut self,
         db: u16,

@@ -11,25 +11,25 @@ use crate::keyspace::{LeadHistory, Moment, Shards};
 use crate::slot::first_slot_of;
 use crate::table::STOP_STEP;
 
-/// Cursors from here to 2^53, which JavaScript still reads exactly, hold a stamp of 16 bits, a
-/// shard's first slot and a coarse position.
+/// Cursors from this value up to 2^53 hold a 16-bit stamp, a shard's first slot and a coarse
+/// position. JavaScript represents integers exactly up to 2^53.
 const STAMPED_CURSORS: u64 = 1 << 52;
 const POSITION_BITS: u32 = 22;
 const STAMP_SHIFT: u32 = POSITION_BITS + 14;
 
-/// The low bits of a position that a stamped cursor lacks.
+/// The number of low bits of a position that a stamped cursor omits.
 const DROPPED_BITS: u32 = 31 - POSITION_BITS;
 
 /// The next step of a scan.
 #[derive(Clone, Copy, Debug)]
 pub struct ScanStep {
     pub shard: usize,
-    /// The scan began during this start of this node. So a copy of the shard here has every key
-    /// that the scan must return.
+    /// Whether the scan began during this run of this node. If so, the node's copy of the shard has
+    /// every key that the scan must return.
     pub accepts_copy: bool,
 }
 
-/// The stamp, the slot and the position of 31 bits, if this is a stamped cursor.
+/// Splits a stamped cursor into its stamp, slot and 31-bit position. `None` for any other cursor.
 pub(super) fn split_stamped(cursor: u64) -> Option<(u16, u16, u64)> {
     let slot = ((cursor % (1 << STAMP_SHIFT)) >> POSITION_BITS) as u16;
     let position = (cursor % (1 << POSITION_BITS)) << DROPPED_BITS;
@@ -47,7 +47,7 @@ pub fn next_step(shards: &Shards, args: Args<'_>) -> Option<ScanStep> {
 
 struct Walk<'h> {
     history: &'h LeadHistory,
-    /// `None` if unknown. The node may then have led any shard.
+    /// When the scan began. If that is unknown, the node may have led any shard since.
     began: Option<Moment>,
     /// The only shard in which the pattern can match.
     only_shard: Option<usize>,
@@ -62,14 +62,14 @@ impl<'h> Walk<'h> {
     ) -> Walk<'h> {
         let began = match split_stamped(cursor) {
             Some((stamp, ..)) => history.moment_of(stamp),
-            // At the port of a core, a scan begins with the number of that core's first shard.
+            // On a core's own port, a scan's first cursor is the number of that core's first shard.
             None => (cursor < shards.count() as u64).then(|| history.now()),
         };
         let prefix = options.pattern.and_then(glob::tagged_prefix);
         Walk { history, began, only_shard: prefix.map(|prefix| shards.shard_of(prefix)) }
     }
 
-    /// The first shard and position from these on that the scan must read.
+    /// The first shard and position, at or after the given ones, that the scan must read.
     fn next_from(&self, shards: &Shards, (first, position): (usize, u64)) -> Option<(usize, u64)> {
         let was_led = self.began.map(|began| self.history.led_since(began));
         let is_wanted = |shard: &usize| {
@@ -124,7 +124,7 @@ pub(super) fn scan(
                 | position >> (2 + DROPPED_BITS)
         }
     };
-    // The shard may be a copy, in which only its leader deletes keys.
+    // The shard may be a follower's copy, from which only the leader may delete expired keys.
     call.space.keeps_expired = true;
     keys.retain(|key| call.space.peek(key).is_some());
     write_scan(call, cursor, keys.iter().map(|key| &**key));

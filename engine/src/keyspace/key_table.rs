@@ -1,8 +1,8 @@
-//! The keys of one database in a shard. Before a split they are divided among *parts*, one for each
-//! new shard, while commands go on (ADR 95).
+//! The keys of one database in a shard. Before a split, the keys move gradually into *parts*, one
+//! for each new shard, while commands keep running (ADR 95).
 //!
 //! Invariant: a key is either in the main table or in the part for its slot. A part's counts,
-//! deadlines and timers cover all its keys, except the one that was last borrowed for a change.
+//! deadlines and timers cover all its keys, except the key that `get_mut` returned last.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ use crate::slot::{shard_of_slot, slot_of};
 use crate::table::{CURSOR_BITS, STOP_STEP, SegmentView, Table, scan_together};
 
 pub(crate) struct KeyTable {
-    /// Has all keys unless there are parts. Checkpoints read and load only this table.
+    /// Holds all keys unless there are parts. Checkpoints read and load only this table.
     pub main: Table<Entry>,
     parts: Option<Box<Parts>>,
 }
@@ -24,19 +24,19 @@ pub(crate) struct KeyTable {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Children {
     pub ids: Range<usize>,
-    /// The number of all shards after the split.
+    /// The total number of shards after the split.
     pub shard_count: usize,
 }
 
-/// A table's number, which is 0 for the main table, and a hash in one of its segments.
+/// Identifies a segment by its table's number (0 for the main table) and any hash in the segment.
 pub(crate) type SegmentId = (usize, u64);
 
 struct Parts {
     children: Children,
     databases: Vec<Database>,
-    /// The split was abandoned, so keys return to the main table.
+    /// Whether the split was abandoned, so that keys are moving back to the main table.
     is_merging: bool,
-    /// The part, hash and key of the entry that may be changing.
+    /// The part, hash and key of the entry that `get_mut` returned last, and that may have changed.
     borrowed: Option<(usize, u64)>,
     borrowed_key: Vec<u8>,
     /// Sums over the parts' tables.
@@ -46,7 +46,7 @@ struct Parts {
 }
 
 impl Children {
-    /// The position among the children of the one that gets a key.
+    /// The position in `ids` of the child that will own this key.
     pub(crate) fn position_of(&self, key: &[u8]) -> usize {
         let id = shard_of_slot(slot_of(key), self.shard_count);
         id.clamp(self.ids.start, self.ids.end - 1) - self.ids.start
@@ -139,7 +139,7 @@ impl KeyTable {
         self.table(id.0).sample_segment(id.1, random, visit)
     }
 
-    /// A part reads its deadlines from the entries.
+    /// Updates only the main table, since a part reads the deadline from the entry itself.
     #[inline]
     pub(crate) fn lower_deadline(&mut self, hash: u64, at_ms: i64) {
         self.main.lower_deadline(hash, at_ms);
@@ -191,7 +191,7 @@ impl KeyTable {
         self.parts.as_ref().map_or(&[], |parts| &parts.databases)
     }
 
-    /// The keys that are not yet in their part.
+    /// The number of keys that are not yet in their part.
     pub(crate) fn undivided_len(&self, children: &Children) -> usize {
         match &self.parts {
             Some(parts) if parts.children == *children => self.main.len(),
@@ -200,7 +200,7 @@ impl KeyTable {
     }
 
     /// Moves one segment's keys to their parts or, without `children`, back to the main table.
-    /// Returns their number, or `None` if all keys are in place.
+    /// Returns the number of keys moved, or `None` if all keys are in place.
     pub(crate) fn move_segment(&mut self, children: Option<&Children>) -> Option<usize> {
         let KeyTable { main, parts: slot } = self;
         let parts = match slot {
@@ -230,8 +230,8 @@ impl KeyTable {
         Some(count)
     }
 
-    /// Takes the parts, after [`KeyTable::move_segment`] has returned `None`. An empty table may
-    /// have none.
+    /// Removes and returns the parts. Call this after [`KeyTable::move_segment`] has returned
+    /// `None`. An empty table may have no parts.
     pub(crate) fn take_parts(&mut self) -> Vec<Database> {
         assert!(self.main.is_empty(), "all keys are in their parts");
         self.parts.take().map(|parts| parts.databases).unwrap_or_default()
@@ -320,7 +320,7 @@ impl Parts {
         entries
     }
 
-    /// Calls `change`, which adds keys to a part or removes some.
+    /// Calls `change`, which adds or removes keys of one part, and updates the sums over all parts.
     fn resize<T>(&mut self, part: usize, change: impl FnOnce(&mut Database) -> T) -> T {
         self.count_borrowed();
         let database = &mut self.databases[part];

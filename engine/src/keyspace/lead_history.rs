@@ -1,7 +1,7 @@
-//! When a node last led each slot, while leaders are spread. All its cores share one history.
+//! Records when a node last led each slot, while leaders are spread. All cores share one history.
 //!
-//! A SCAN cursor carries a stamp of the moment at which its scan began. The scan can then cover the
-//! shards that the node led at that moment, without any state for each scan (ADR 111).
+//! A SCAN cursor carries a stamp of the moment at which its scan began. The scan can then cover all
+//! shards that the node has led since that moment, without any state for each scan (ADR 111).
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -11,16 +11,16 @@ const STILL_LED: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub struct LeadHistory {
-    /// Keeps the stamps of different nodes and starts apart.
+    /// An offset that makes the stamps of different nodes and runs unlikely to match.
     first_stamp: u16,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    /// The clock: how often the node has given up a shard.
+    /// The history's clock: the number of times that the node has given up a shard.
     losses: u64,
-    /// By slot: the clock after the last loss.
+    /// For each slot, the clock's value just after the node last gave it up, or `STILL_LED`.
     led_until: Vec<u64>,
 }
 
@@ -35,7 +35,7 @@ impl LeadHistory {
         LeadHistory { first_stamp, state: Mutex::new(state) }
     }
 
-    /// Every core records each change, before it acts on it.
+    /// Records a change of a shard's leader. Every core calls this before it acts on the change.
     pub fn record(&self, shard: usize, shard_count: usize, is_led: bool) {
         let [start, end] = [shard, shard + 1].map(|it| first_slot_of(it, shard_count).into());
         let State { losses, led_until } = &mut *self.lock();
@@ -56,13 +56,13 @@ impl LeadHistory {
         self.first_stamp.wrapping_add(moment.0 as u16)
     }
 
-    /// `None` for a stamp of another node or start.
+    /// Returns `None` if the stamp cannot be from this run of this node.
     pub(crate) fn moment_of(&self, stamp: u16) -> Option<Moment> {
         let now = self.now();
         now.0.checked_sub(self.stamp_of(now).wrapping_sub(stamp).into()).map(Moment)
     }
 
-    /// Returns a test whether the node has led a slot at or after this moment.
+    /// Returns a predicate that tells whether the node has led a slot at or after this moment.
     pub(crate) fn led_since(&self, moment: Moment) -> impl Fn(u16) -> bool + '_ {
         let state = self.lock();
         move |slot| state.led_until[usize::from(slot)] > moment.0

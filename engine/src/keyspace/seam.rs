@@ -1,8 +1,8 @@
-//! All that the keyspace knows of the floors above it: checkpoints, search, the system keyspace and
-//! tiering. A shard carries their state, and tells them of its changes.
+//! The keyspace's only imports from the floors above it: checkpoints, search, the system keyspace
+//! and tiering. A shard carries the state of these services, and notifies them of its changes.
 //!
-//! No other file of the keyspace may import from those floors. Of the methods that they add to the
-//! keyspace's types, it may call only these, which the tidy check enforces:
+//! No other file of the keyspace may import from those floors. The services also add methods to the
+//! keyspace's types. The keyspace may call only the following ones, as the tidy check enforces:
 //!
 //! | floor | methods | purpose |
 //! | --- | --- | --- |

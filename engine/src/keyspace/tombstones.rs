@@ -9,7 +9,7 @@ use super::space::Space;
 use crate::effect::Kind;
 use crate::effect::decode::Change;
 
-/// Redis accepts no earlier time, and a mirror sends it there.
+/// The earliest expiry time that Redis accepts. A mirror sends tombstones to Redis.
 const EXPIRY_MS: i64 = 1;
 
 /// Whether this is the first effect of a tombstone.
@@ -18,7 +18,7 @@ pub fn is_tombstone(change: &Change<'_>) -> bool {
 }
 
 impl Space<'_> {
-    /// Call when a command would have deleted this key, had it existed.
+    /// Logs a tombstone if one is needed. Call this when a command deletes a key that is missing.
     pub(crate) fn note_missed_deletion(&mut self, key: &[u8]) {
         if !self.settings.has_archive {
             return;

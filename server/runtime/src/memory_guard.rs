@@ -1,7 +1,7 @@
 //! Keeps the process within the memory of its machine or control group (ADR 123). All cores share
 //! one guard. It measures what the kernel counts, so it also sees buffers and fragmentation.
 //!
-//! The guard never evicts a key, and its bounds are never stored.
+//! The guard never evicts a key, and never persists its bounds.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,20 +11,20 @@ use base::machine::host::MemoryPressure;
 use super::process;
 use super::timer::monotonic_ns;
 
-/// Data may grow until the process has this share of its limit. The rest is for checkpoints,
-/// followers that catch up, and clients' buffers.
+/// Data may grow until the process uses this share of its limit. The rest is reserved for
+/// checkpoints, followers that catch up, and clients' buffers.
 const DATA_PERCENT: u64 = 75;
-/// No write is taken beyond this share, even if deleted data has left holes for it.
+/// Writes are refused beyond this share, even if they could reuse the memory of deleted data.
 const WRITES_PERCENT: u64 = 90;
-/// With less data than this share, buffers or other processes are the cause of a shortage.
+/// If the data is below this share, a shortage is blamed on buffers or other processes.
 const OUTGROWN_PERCENT: u64 = 60;
-/// Beyond this share the largest clients are disconnected, until all keep the second share.
+/// Beyond this share, the largest clients are disconnected until all fit into `CLIENTS_PERCENT`.
 const CRITICAL_PERCENT: u64 = 93;
 const CLIENTS_PERCENT: u64 = 3;
-/// A server that starts with much data may grow by this share, so that an upgrade stops no writes.
+/// A server may grow by this share after startup, so that it accepts writes even if it starts full.
 const START_GROWTH_PERCENT: u64 = 5;
 
-/// A judgement lasts until growth by a byte per nanosecond would reach the next bound.
+/// A measurement stays valid until growth at one byte per nanosecond would reach the next bound.
 const VALID_NS_MIN: u64 = 2_000_000;
 const VALID_NS_MAX: u64 = 100_000_000;
 /// An operator may change the limit of a running control group.
@@ -70,7 +70,7 @@ struct Guard {
     /// The memory of the machine, or the limit of the control group.
     system_bytes: u64,
     group_limit_valid_until_ns: u64,
-    /// The memory of the process at the first measurement, which follows the load of the data.
+    /// The memory of the process at the first measurement, which is taken after the data is loaded.
     start_bytes: Option<u64>,
     /// The size of the data when the process reached its bound. The process keeps the memory of
     /// deleted data for a while, and new data may use that memory.
@@ -109,7 +109,7 @@ impl Guard {
         }
         let is_full = self.data_bytes_max.is_some_and(|bytes_max| data_bytes >= bytes_max)
             || process_bytes >= share(WRITES_PERCENT);
-        // An operator who sets `maxmemory` chooses the bound, unless it could never take effect.
+        // `maxmemory` replaces this bound, unless it exceeds the memory of the system.
         let has_own_bound = (1..=self.system_bytes).contains(&self.maxmemory_bytes);
         let next_bound_bytes = if has_own_bound { share(CRITICAL_PERCENT) } else { bound_bytes };
         let refuses_writes = is_full && !has_own_bound;

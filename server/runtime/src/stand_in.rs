@@ -2,8 +2,8 @@
 //! its own thread, since a wake-up costs more than the work (ADR 107).
 //!
 //! A core lends its state to its [`SleeperCell`] while it sleeps. The stand-in delivers only
-//! messages of other cores, and executes only the outputs that are such messages. For any other
-//! output, or for an earlier deadline, it wakes the owner.
+//! messages from other cores, and sends only messages to other cores. If the turn has any other
+//! output, or needs an earlier deadline, the stand-in wakes the core's own thread, the owner.
 //!
 //! Invariant: a machine's turns run one after another, and a turn's outputs are executed before the
 //! next turn begins.
@@ -37,21 +37,22 @@ pub(crate) struct CoreState<M: Machine> {
     pub outputs: Vec<Output<M::Message, M::LogOperation>>,
     /// When the machine wants its next turn.
     pub deadline_ns: Option<u64>,
-    /// The core whose thread has run the last turn.
+    /// The core whose thread ran the last turn.
     pub last_thread: CoreId,
-    /// The sleeping owner wakes by this time.
+    /// The time at which the sleeping owner will wake by itself.
     wakes_at_ns: Option<u64>,
-    /// The machine awaits `Input::Sent`, which only the owner can deliver. Until then it would keep
-    /// further output for those connections, and nobody would notice.
+    /// Whether the machine awaits `Input::Sent`, which only the owner can deliver. A stand-in must
+    /// not run then, since the machine would hold back new replies while the owner stays asleep.
     has_unconfirmed_sends: bool,
-    /// The owner confirms its sends before this many further sleeps, because a stand-in has come.
+    /// The number of further sleeps before which the owner first confirms its sends, so that a
+    /// stand-in can run. Each visit of a stand-in resets the number.
     confirmed_sleeps_left: u8,
 }
 
-/// Proves that the state of machines of this type may move between threads.
+/// A conversion that exists only if the machine's state may move between threads.
 pub(crate) type AsSleeper<M> = fn(&mut CoreState<M>) -> &mut (dyn Sleeper + Send + '_);
 
-/// A sleeping core's state, of any machine.
+/// The state of a sleeping core, independent of the machine's type.
 pub(crate) trait Sleeper {
     /// Runs a turn on `thread` if that is allowed. Returns whether the owner may stay asleep.
     fn run_turn(&mut self, shared: &Shared, thread: CoreId, stand_ins: &mut StandIns) -> bool;
@@ -59,11 +60,11 @@ pub(crate) trait Sleeper {
     fn has_incoming(&self) -> bool;
 }
 
-/// The place of a core's state while that core sleeps.
+/// Holds a core's state while that core sleeps.
 #[derive(Default)]
 #[repr(align(128))]
 pub(crate) struct SleeperCell {
-    /// Set while the state is here and unused. Whoever clears it has the state.
+    /// Set while the state is lent and unused. The thread that clears it gets exclusive access.
     is_available: AtomicBool,
     state: UnsafeCell<Option<NonNull<dyn Sleeper + Send>>>,
     /// Held during a visit, so that an owner that wakes meanwhile can wait without spinning.
@@ -81,7 +82,7 @@ unsafe impl Sync for SleeperCell {}
 pub(crate) struct StandIns {
     /// The sleeping receivers of the current turn's light messages.
     light_receivers: Vec<usize>,
-    /// This core has claimed the wake-up of each core in these two lists.
+    /// The cores to stand in for, and those to wake. No other sender will wake any of them.
     candidates: VecDeque<usize>,
     to_wake: Vec<usize>,
 }
@@ -159,8 +160,8 @@ impl<M: Machine> Sleeper for CoreState<M> {
 }
 
 impl SleeperCell {
-    /// Lets other threads use `state` until `sleep` returns. Then waits for the one that does. Only
-    /// the cell's own core may call this.
+    /// Lets other threads use `state` until `sleep` returns, and then waits for any visit to end.
+    /// Only the cell's own core may call this.
     #[inline]
     pub(crate) fn lend<T>(
         &self,
@@ -195,7 +196,7 @@ impl SleeperCell {
         self.is_available.store(false, Ordering::Relaxed);
     }
 
-    /// Returns `None` if the state is not here, or if another thread uses it.
+    /// Calls `visit` with the lent state. Returns `None` if the state is not lent, or is in use.
     fn visit<T>(&self, visit: impl FnOnce(&mut dyn Sleeper) -> T) -> Option<T> {
         let _visit = self.visitor.try_lock().ok()?;
         if !self.is_available.swap(false, Ordering::Acquire) {
@@ -227,7 +228,7 @@ impl StandIns {
     /// Publishes a turn's messages, and decides for each sleeping receiver whether it is woken.
     #[inline]
     pub(crate) fn publish<T>(&mut self, shared: &Shared, mesh: &mut Mesh<T>) {
-        // Many turns are done sooner in parallel, even after a wake-up.
+        // With many receivers, waking them all is faster than running their turns one by one.
         let stands_in = self.light_receivers.len() <= STAND_IN_CORES_MAX;
         for to in mesh.publish().filter(|to| shared.bells[*to].take_sleeper()) {
             match stands_in && self.light_receivers.contains(&to) {
@@ -243,7 +244,7 @@ impl StandIns {
         !self.candidates.is_empty()
     }
 
-    /// Runs the next candidate's turn. The time for all of them counts from `began_ns`.
+    /// Runs the next candidate's turn. All candidates share a time limit from `began_ns` on.
     pub(crate) fn run_next(
         &mut self,
         shared: &Shared,
@@ -253,7 +254,7 @@ impl StandIns {
     ) {
         let Some(core) = self.candidates.pop_front() else { return };
         let bell = &shared.bells[core];
-        // Keys must not be allocated on another NUMA node than that of their owner.
+        // A turn on another NUMA node would allocate keys far from their owner.
         if timer::monotonic_ns() > began_ns + STAND_IN_NS_MAX
             || !placement::are_near(thread.0.into(), core)
         {
@@ -262,8 +263,8 @@ impl StandIns {
         let stays_asleep = cells[core].visit(|sleeper| {
             let stays_asleep = sleeper.run_turn(shared, thread, self);
             if stays_asleep {
-                // During the turn, senders saw an awake core and did not wake it. Their messages
-                // may still wait, so the queues are checked once more.
+                // The core looked awake during the turn, so other senders did not wake it. Check
+                // its queues again for messages that arrived meanwhile.
                 bell.set_sleeping();
                 if sleeper.has_incoming() && bell.take_sleeper() {
                     self.candidates.push_back(core);

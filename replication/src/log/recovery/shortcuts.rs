@@ -1,4 +1,4 @@
-//! Saves a recovery reads and copies: resumes from a summary, and sizes a long payload in advance.
+//! Shortcuts of recovery: resuming from a summary, and sizing a long payload's buffer in advance.
 
 use super::{RecoveryError, Scan, SegmentSource};
 use crate::ids::Lsn;
@@ -11,8 +11,8 @@ use crate::log::uses::SegmentUse;
 use crate::log::window::Window;
 
 impl<S: SegmentSource> Scan<'_, S> {
-    /// Takes the state that the records before the summary's position would leave, and returns
-    /// that position's offset. `None`, and no change, if the log has no such record.
+    /// Restores the state at the summary's position, and returns that position's offset. Returns
+    /// `None`, and changes nothing, if the log has no matching record there.
     pub(super) fn resume(&mut self, summary: LogSummary) -> Result<Option<u64>, RecoveryError> {
         let LogSummary { position, crc, uses, mut runs, released, votes, kept } = summary;
         let LogPosition { segment, offset, lsn } = position;
@@ -44,9 +44,9 @@ impl<S: SegmentSource> Scan<'_, S> {
         Ok(Some(offset))
     }
 
-    /// The bytes of the payload that a first fragment begins, or 0 for any other record. The record
-    /// ends at `offset` of the segment with this `index`. The result is only a hint, since the
-    /// headers of the later fragments are not verified.
+    /// The total size of the payload that begins with the fragment `first`, or 0 for any other
+    /// record. That record ends at `offset` in the segment with this `index`. The result is only a
+    /// hint, since the headers of the later fragments are not verified.
     pub(super) fn assembled_bytes(
         &mut self,
         first: &RecordHeader,

@@ -5,7 +5,7 @@ use super::{LogWriter, NextSegment, Readable};
 use crate::ids::{Index, ShardId};
 use crate::log::limits::BLOCK_BYTES;
 
-/// A file that the log still has, or expects to have.
+/// A segment whose file the log expects to exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeldSegment {
     pub number: u64,
@@ -15,7 +15,7 @@ pub struct HeldSegment {
 }
 
 impl LogWriter {
-    /// The released, the used and the prepared segments, ascending.
+    /// The released, used and prepared segments, in ascending order.
     pub fn held_segments(&self) -> impl Iterator<Item = HeldSegment> {
         let used = self.segments.iter().map(|it| (it.number, it.size_bytes));
         let earlier = used.filter(|(number, _)| *number < self.segment);
@@ -32,7 +32,7 @@ impl LogWriter {
         })
     }
 
-    /// Gives up a held segment and all before it. Returns whether that is news.
+    /// Marks a held segment and all earlier ones as damaged. Returns whether anything changed.
     pub fn note_damaged(&mut self, number: u64) -> bool {
         let is_held = self.held_segments().any(|it| it.number == number);
         let is_news = is_held && self.sealed.is_none() && Some(number) > self.damaged_through;
@@ -53,13 +53,14 @@ impl LogWriter {
         lasts.filter(|(shard, last)| covered(*shard) < *last).map(|(shard, _)| *shard).collect()
     }
 
-    /// The current and the previous segment are never released, so two sound ones must follow.
+    /// The last two segments are never released, so two sound segments must follow the damage.
     #[inline]
     pub(super) fn must_move_on(&self) -> bool {
         self.damaged_through.is_some_and(|damaged| self.segment < damaged + 2)
     }
 
-    /// Gives an idle log the write that takes it into the next segment, and notes the end.
+    /// Appends a record to an idle log, so that it enters the next segment. Clears the damage once
+    /// all damaged segments are removed.
     #[cold]
     pub(super) fn leave_damage(&mut self) {
         let is_idle = self.written == self.appended;

@@ -1,9 +1,10 @@
 //! Turns edits of a node's configured users into changes of the stored users (ADR 114).
 //!
-//! The system keyspace remembers a digest of each line, for every node and for the database. A line
-//! applies if it differs from both. So an unchanged file undoes no command, and an edit that
-//! reaches the nodes one by one applies once. The digest has three parts, and only the edited ones
-//! apply. So a new right in a line revives no password that a command has replaced.
+//! Each user is one line of the configuration. The system keyspace keeps a digest of each line,
+//! both as each node last reported it and as it was last applied. A line is applied only if it
+//! differs from both digests. So an unchanged file never undoes an ACL command, and an edit that
+//! reaches the nodes one by one is applied once. A digest has three parts, and only the edited
+//! parts are applied. So adding a right does not restore a password that a command has replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use super::record::Record;
 use super::table::Users;
 use super::user::{DEFAULT, User};
 
-/// The record of the lines that were applied last. That of a node adds a colon and its id.
+/// The name of the record of the last applied lines. A node's record appends a colon and its id.
 const RECORD: &str = "user-lines";
 
 /// The users in one node's configuration.
@@ -25,18 +26,18 @@ pub struct UserLines {
     digests: Digests,
     /// The rules by name.
     rules: BTreeMap<String, String>,
-    /// False if ACL SAVE or ACL LOAD has made the file and the users equal.
+    /// False if ACL SAVE or ACL LOAD has already made the file match the stored users.
     is_edit: bool,
 }
 
-/// A record that remembers lines.
+/// The stored digests of a set of lines.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Digests {
-    /// The id of the data. The nodes of a restored copy have other files.
+    /// The id of the database. A restored copy has other files, and so ignores these digests.
     owner: String,
-    /// The start of the node that has sent the lines.
+    /// Identifies the run of the node that sent the lines.
     start: u64,
-    /// The lines come from an `aclfile`.
+    /// Whether the lines come from an `aclfile`.
     #[serde(default)]
     has_file: bool,
     lines: BTreeMap<String, Digest>,
@@ -63,13 +64,13 @@ fn with_parts(user: User, source: &User, [state, login, rights]: [bool; 3]) -> U
     merged
 }
 
-/// The parts in which a line differs from an earlier one, or all if there is none.
+/// The parts in which a line differs from an earlier one. All differ if there is none.
 fn differing_parts(line: &Digest, earlier: Option<&Digest>) -> [bool; 3] {
     std::array::from_fn(|part| earlier.is_none_or(|earlier| earlier[part] != line[part]))
 }
 
 impl UserLines {
-    /// The lines that a node has read at its start with this number.
+    /// The lines that a node read at startup. `start` identifies that run of the node.
     pub fn new(users: &[User], public_id: u128, node: u64, start: u64) -> UserLines {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let rules: BTreeMap<_, _> =
@@ -85,15 +86,15 @@ impl UserLines {
         self
     }
 
-    /// Whether the node had an `aclfile`, and now has no users at all. That is no edit of a line.
+    /// Whether the node had an `aclfile` and now has no users at all. No user is removed then.
     pub fn lack_their_file(&self, records: &Records) -> bool {
         self.is_empty()
             && !self.digests.has_file
             && self.previous(records).is_some_and(|it| it.has_file)
     }
 
-    /// Marks lines that ACL SAVE has written or ACL LOAD has applied. They change no user, and only
-    /// store those that have no record yet.
+    /// Marks lines that ACL SAVE has written or ACL LOAD has applied. Such lines change no stored
+    /// user, and only add the users that have no record yet.
     pub fn already_applied(self) -> UserLines {
         UserLines { is_edit: false, ..self }
     }
@@ -124,7 +125,7 @@ impl UserLines {
         self.previous(records).is_some_and(is_same) || self.lack_their_file(records)
     }
 
-    /// The changes of users. A node's first lines only create users, since they may be outdated.
+    /// The edits to stored users. A node's first lines may be outdated, so they only create users.
     pub fn user_edits(&self, users: &Users, records: &Records) -> Vec<Edit> {
         let (edited, applied) = (self.edited_names(records), self.applied(records));
         let stored = |name: &str| records.get(Section::Users, name.as_bytes());
@@ -144,7 +145,7 @@ impl UserLines {
             };
             let user = match record.user.take() {
                 Some(user) if parts.contains(&true) => with_parts(user, &line, parts),
-                // A user that a command has deleted returns only with a new password.
+                // A user that a command has deleted is recreated only if the login was edited.
                 None if before.is_none() || edits_login => line,
                 _ => continue,
             };
@@ -158,7 +159,7 @@ impl UserLines {
             }
             edits.push(Record { user: Some(user), ..record }.edit(name));
         }
-        // Without its line, `default` would be open to everybody. So it stays as it is.
+        // Removing the line of `default` would open it to everybody, so it stays unchanged.
         let is_removed = |name: &&String| {
             self.is_edit
                 && !self.rules.contains_key(*name)
@@ -170,7 +171,7 @@ impl UserLines {
         edits
     }
 
-    /// The records of the settings section that remember these lines.
+    /// The edits that store the digests of these lines in the settings section.
     pub fn digest_edits(&self, records: &Records) -> Vec<Edit> {
         let (own, mut applied) = (&self.digests.lines, self.applied(records));
         let previous = self.previous(records).unwrap_or_default();
@@ -187,7 +188,8 @@ impl UserLines {
                     });
                     applied.lines.insert(name, merged)
                 }
-                // A command has overridden the removed line, which must not apply if it returns.
+                // A command has overridden the removed line. Keep the digest, so that restoring the
+                // line does not undo the command.
                 None if applied.lines.get(&name) != present.as_ref() => None,
                 None => applied.lines.remove(&name),
             };

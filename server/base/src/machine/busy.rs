@@ -1,7 +1,7 @@
-//! Long turns, as all threads of a node know them (`docs/adr/0108`). A watcher thread finds cores
-//! that are busy with one, and tells the peers. The cores then postpone elections.
+//! Tracks long turns for all threads of a node (`docs/adr/0108`). A watcher thread finds the cores
+//! that are in a long turn, and tells the peers, whose cores then postpone elections.
 //!
-//! The cores share this state instead of sending messages, since a busy core would relay none.
+//! The cores share this state instead of sending messages, since a busy core cannot relay them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,13 +13,13 @@ use replication::link::proof::{Greeting, Keys};
 /// A turn postpones elections for at most this long. An endless loop then counts as a failure.
 const BUSY_TURN_NS_MAX: u64 = 5_000_000_000;
 
-/// The watcher needs two samples of a turn, so peers learn of it within a third of the timeout.
+/// The watcher needs two samples to detect a long turn, which takes a third of an election timeout.
 const SAMPLES_PER_ELECTION_TIMEOUT: u64 = 6;
 
-/// The nodes that were recently busy, including this one, and the peers that this one must tell.
+/// The nodes that were recently busy, including this one, and the peers that this node must notify.
 #[derive(Debug, Default)]
 pub struct BusyNodes {
-    /// The time of the latest notice, which spares the lock while no node is busy.
+    /// The time of the latest notice. It lets readers skip the lock while no node is busy.
     latest_ns: AtomicU64,
     state: Mutex<State>,
     has_cluster: Condvar,
@@ -32,7 +32,7 @@ struct State {
     /// By core: the nodes that share a Raft group with it.
     audiences: BTreeMap<u16, Vec<(u64, SocketAddr)>>,
     credentials: Option<(Greeting, Keys)>,
-    /// By core: when it last reported that it runs.
+    /// By core: when it last reported that it is alive.
     alive_ns: BTreeMap<u16, u64>,
 }
 
@@ -41,7 +41,7 @@ impl BusyNodes {
         self.lock().alive_ns.insert(core, now_ns);
     }
 
-    /// A core of this node that has not reported since then.
+    /// Returns a core of this node that has not reported since `since_ns`.
     pub fn core_silent_since(&self, since_ns: u64) -> Option<u16> {
         self.lock().alive_ns.iter().find(|(_, at_ns)| **at_ns < since_ns).map(|(core, _)| *core)
     }
@@ -53,7 +53,7 @@ impl BusyNodes {
 
     /// The nodes whose last notice is younger than `age_ns_max`.
     pub fn recently_busy(&self, now_ns: u64, age_ns_max: u64) -> Vec<u64> {
-        // A turn's time is that of its start, so a notice may be younger than `now_ns`.
+        // `now_ns` is the start of the caller's turn, so a notice may have a later time.
         let recent = now_ns.saturating_sub(age_ns_max) + 1..now_ns + BUSY_TURN_NS_MAX;
         if !recent.contains(&self.latest_ns.load(Ordering::Relaxed)) {
             return Vec::new();
@@ -62,7 +62,8 @@ impl BusyNodes {
         state.notices.iter().filter(|(_, at_ns)| recent.contains(at_ns)).map(|it| *it.0).collect()
     }
 
-    /// `credentials` are this node's greeting without a receiver and a nonce, and its keys.
+    /// Sets a core's peers. `credentials` has this node's keys, and its greeting without the
+    /// receiver and the nonce.
     pub fn set_audience(
         &self,
         core: u16,
@@ -76,7 +77,7 @@ impl BusyNodes {
         state.credentials = credentials.or(state.credentials);
     }
 
-    /// The peers to tell, with their addresses.
+    /// The peers to notify of a long turn, with their addresses.
     pub fn audience(&self) -> BTreeMap<u64, SocketAddr> {
         self.lock().audiences.values().flatten().copied().collect()
     }
@@ -98,7 +99,7 @@ impl BusyNodes {
 /// The start of a core's current turn and its thread's CPU time, or `None` between turns.
 pub type TurnSample = Option<(u64, u64)>;
 
-/// Judges one core by samples of its turns.
+/// Decides from samples of its turns whether one core is busy.
 #[derive(Clone, Debug, Default)]
 pub struct TurnWatch {
     last_sample: TurnSample,
@@ -109,7 +110,7 @@ impl TurnWatch {
         election_timeout_ns / SAMPLES_PER_ELECTION_TIMEOUT
     }
 
-    /// A core is busy if it has run since the last sample, and is still in the same turn.
+    /// A core is busy if it has used CPU time since the last sample, and is still in the same turn.
     pub fn is_busy(&mut self, now_ns: u64, sample: TurnSample) -> bool {
         let before = std::mem::replace(&mut self.last_sample, sample);
         before.zip(sample).is_some_and(|(before, (began_ns, cpu_ns))| {

@@ -1,7 +1,7 @@
-//! What the cores share with the threads that watch the data directory (ADR 118).
+//! State that the cores share with the threads that watch the data directory (ADR 118).
 //!
-//! The cores say how far their logs reach, and which files a restart needs. The threads record the
-//! former on disk, and read the latter again. Only a core decides whether a finding still matters.
+//! Each core publishes its last durable log record, and the files that a restart needs. The threads
+//! store that position on disk, and reread the files. The core decides if a finding still matters.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ pub struct NeededSegment {
     pub end: u64,
 }
 
-/// What a file's metadata says about it. Any write or replacement changes the stamp.
+/// A file's metadata. Any write to the file, or its replacement, changes the stamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileStamp {
     pub inode: u64,
@@ -38,18 +38,18 @@ pub struct FileStamp {
 #[derive(Default)]
 pub struct Files {
     pub needed: Vec<NeededFile>,
-    /// Findings that the core has not taken yet, each with its description.
+    /// Damaged files that the core has not handled yet, each with a description of the fault.
     pub damaged: Vec<(NeededFile, String)>,
 }
 
-/// One core's share. It has a cache line of its own, since each log write changes it.
+/// The state of one core. It has its own cache line, since each log write changes it.
 #[derive(Default)]
 #[repr(align(128))]
 pub struct CoreWatch {
     reach: AtomicU64,
-    /// A restart would miss a file of this core, or find one damaged.
+    /// Whether a file of this core is missing or damaged.
     pub has_damage: AtomicBool,
-    /// The journal was removed, and this core's log has all that the core has put there.
+    /// Whether the journal was removed, and all of this core's records in it are in its own log.
     pub has_left_journal: AtomicBool,
     files: Mutex<Files>,
 }
@@ -70,27 +70,27 @@ impl CoreWatch {
     }
 }
 
-/// The log of a core that an earlier start had. Nothing writes it, but a restart reads it. A
-/// damaged one is removed once checkpoints cover it.
+/// The log of a core that existed in an earlier run. Nothing writes to it, but a restart reads it.
+/// A damaged log is removed once checkpoints cover it.
 #[derive(Clone, Default)]
 pub struct RetiredLog {
     pub core: u16,
     pub folder: PathBuf,
-    /// With their sizes.
+    /// The segments, each with its size in bytes.
     pub segments: Vec<(NeededSegment, u64)>,
-    /// Each shard's last entry in it.
+    /// The last entry of each shard in this log.
     pub lasts: Vec<(ShardId, Index)>,
     pub is_damaged: bool,
-    /// The running cores whose shards need it no longer.
+    /// The running cores whose shards no longer need this log.
     pub released_by: BTreeSet<u16>,
 }
 
 pub struct FileWatch {
     pub cores: Vec<CoreWatch>,
     retired: Mutex<Vec<RetiredLog>>,
-    /// The folder of this start's markers. It is gone if the directory was moved or emptied.
+    /// The folder of this run's markers. It is missing if the data directory was moved or emptied.
     pub markers: PathBuf,
-    /// The directory is on a file system that a reboot empties.
+    /// Whether the data directory is on a file system that a reboot empties.
     pub is_volatile: bool,
 }
 

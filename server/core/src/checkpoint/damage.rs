@@ -1,8 +1,8 @@
 //! Checks the files that this core's restart needs, and rewrites damaged ones from memory.
 //!
-//! The core compares their metadata every few seconds and at a stop. A thread reads their contents,
-//! and reports through the [`FileWatch`] (ADR 118). A new checkpoint replaces a damaged one. A
-//! damaged segment is released once the log has moved on and checkpoints cover it.
+//! The core checks the files' metadata every few seconds and at shutdown. A thread reads their
+//! contents, and reports through the [`FileWatch`] (ADR 118). A new checkpoint replaces a damaged
+//! one. A damaged segment is released once the log is in a later segment and checkpoints cover it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,8 @@ const MISSING: &str = "it is missing";
 const RESIZED: &str = "its size has changed";
 
 impl Checkpoints {
-    /// Checks the files if that is due. `is_receiving`: a peer's checkpoint may replace a file.
+    /// Checks the files if a check is due. `is_receiving` means that a checkpoint from a peer may
+    /// replace a file, so checkpoints are not checked.
     pub(crate) fn check_files(
         &mut self,
         context: &mut Context,
@@ -61,12 +62,12 @@ impl Checkpoints {
         }
         self.damage.is_rewriting =
             has_damage && (is_in_place || self.damage.renew_folder_ns.is_some());
-        // A replacement takes its next step with the next housekeeping.
+        // While files are being rewritten, check again in every housekeeping pass.
         let pause_ns = if self.damage.is_rewriting { 0 } else { FILE_CHECK_NS };
         self.damage.next_check_ns = context.now.mono_ns + pause_ns;
     }
 
-    /// Checks the files for a stop. Returns whether the stop must wait for their replacement.
+    /// Checks the files at shutdown. Returns whether the shutdown must wait for a rewrite.
     pub(crate) fn rewrites_for_shutdown(
         &mut self,
         context: &mut Context,
@@ -83,7 +84,7 @@ impl Checkpoints {
             *progress_ns = now_ns;
         }
         if self.damage.is_rewriting && now_ns >= *progress_ns + REWRITE_AT_STOP_NS_MAX {
-            // The stop goes on, and reports the damage.
+            // The rewrite makes no progress, so the shutdown continues and reports the damage.
             self.damage.is_rewriting = false;
             self.damage.next_check_ns = u64::MAX;
             self.requested.clear();
@@ -91,8 +92,8 @@ impl Checkpoints {
         self.damage.is_rewriting
     }
 
-    /// Files that have left with the data directory may come back, and none can be written
-    /// meanwhile. A folder that is missing by itself is made again.
+    /// Whether this core's folder is still in place. A missing data directory may come back, so
+    /// nothing is rewritten meanwhile. If only the folder is missing, it is created again.
     fn is_directory_in_place(&mut self, context: &mut Context, watch: &FileWatch) -> bool {
         let (folder, damage) = (log_folder(context), &mut self.damage);
         let (now_ns, due_ns) = (context.now.mono_ns, damage.renew_folder_ns.take());
@@ -104,7 +105,7 @@ impl Checkpoints {
                     context.outputs.push(Output::Log(StorageOperation::RenewFolder));
                     damage.folder_inode = None;
                 }
-                // The wait shows whether the rest of the directory is being removed too.
+                // Wait first, in case the rest of the directory is being removed too.
                 let due_ns = due_ns.filter(|due_ns| *due_ns > now_ns);
                 damage.renew_folder_ns = Some(due_ns.unwrap_or(now_ns + SEGMENT_RETRY_NS));
                 false
@@ -113,8 +114,8 @@ impl Checkpoints {
         }
     }
 
-    /// Checks the logs of retired cores, and covers this core's shards in the damaged ones. Returns
-    /// whether any of those is still there.
+    /// Checks the logs of retired cores, and requests checkpoints of this core's shards that have
+    /// entries in a damaged log. Returns whether a damaged log remains.
     fn check_retired(&mut self, context: &Context, watch: &FileWatch) -> bool {
         let mut retired = watch.retired();
         for log in retired.iter_mut() {
@@ -124,7 +125,7 @@ impl Checkpoints {
             if !log.is_damaged {
                 continue;
             }
-            // The records of this start have the votes that the log may hold.
+            // The log may hold Raft votes, so keep it until this run has logged the votes again.
             let mut is_needed = !self.all_started() || context.splits.needs_parents;
             for (shard, last) in log.lasts.iter().filter(|it| context.owns_shard(it.0.0.into())) {
                 if self.files_of(shard.0).newest_trusted().max(self.first_index) < *last {
@@ -164,7 +165,7 @@ impl Checkpoints {
             let indexes = self.files_of(shard.0).trusted().filter(|it| *it >= self.first_index);
             for index in Vec::from_iter(indexes) {
                 let known = self.damage.stamps.get(&(shard, index)).copied();
-                // A new file with the same index takes the name before the core learns of it.
+                // A new checkpoint with the same index may replace the file before the core knows.
                 let is_replaced = self
                     .active
                     .as_ref()
@@ -194,7 +195,7 @@ impl Checkpoints {
         }
     }
 
-    /// Takes the next steps of the replacement. Returns whether damage remains.
+    /// Requests new checkpoints and segments for damaged files. Returns whether damage remains.
     fn rewrite_damaged(&mut self, context: &mut Context, store: &Store) -> bool {
         let Some(log) = &store.log else { return false };
         let since_ns = self.damage.in_log_since_ns.unwrap_or(context.now.mono_ns);

@@ -1,5 +1,5 @@
-//! Checkpoints after a shard has lost most of its data. The first spares the next start from
-//! loading that data, and the second makes the old files obsolete.
+//! Schedules two checkpoints after a shard has lost most of its data. The first saves the next
+//! startup from loading the deleted data, and the second makes the old files obsolete.
 
 use base::limits::CHECKPOINT_AT_STOP_BYTES_MIN;
 use engine::keyspace::Shard;
@@ -22,8 +22,8 @@ impl Checkpoints {
         }
     }
 
-    /// Call before a new checkpoint is recorded. If it is much smaller than its predecessor, the
-    /// shard's next entry makes another one due, and an idle shard gets an empty entry.
+    /// Call this before recording a new checkpoint. If it is much smaller than the previous one,
+    /// the shard's next entry triggers another checkpoint. An idle shard gets an empty entry.
     pub(super) fn note_new_size(&mut self, context: &Context, shard: u16, file_bytes: u64) {
         let slot = usize::from(shard);
         if self.files[slot].newest_bytes() >= CHECKPOINT_AT_STOP_BYTES_MIN.max(4 * file_bytes)

@@ -1,4 +1,4 @@
-//! What a core knows about the soundness of its files. The module `damage` checks and mends them.
+//! A core's record of damage to its files. The module `damage` checks and repairs the files.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,17 +14,17 @@ use crate::context::Context;
 #[derive(Default)]
 pub(crate) struct Damage {
     pub(super) next_check_ns: u64,
-    /// The checkpoints as they were first seen.
+    /// The metadata of each checkpoint file when it was first seen.
     pub(super) stamps: BTreeMap<(ShardId, Index), FileStamp>,
-    /// The inode of this core's folder. Another one means that the directory was replaced.
+    /// The inode of this core's folder. A different inode means that the directory was replaced.
     pub(super) folder_inode: Option<u64>,
-    /// While the folder is missing by itself: when to make it again.
+    /// When to create this core's folder again, if nothing but the folder is missing.
     pub(super) renew_folder_ns: Option<u64>,
-    /// Since when the log has damaged segments.
+    /// When damaged segments were found in the log, if any remain.
     pub(super) in_log_since_ns: Option<u64>,
-    /// Files are being rewritten, which a stop waits for.
+    /// Whether files are being rewritten. A shutdown waits for the rewrite.
     pub(super) is_rewriting: bool,
-    /// When a stopping core last had a checkpoint to write.
+    /// During shutdown, the last time at which the rewrite made progress or was not needed.
     pub(super) stop_progress_ns: Option<u64>,
 }
 
@@ -41,7 +41,7 @@ impl Damage {
         self.in_log_since_ns.is_some()
     }
 
-    /// Whether damaged segments must go although the archive or a follower still wants them.
+    /// Whether damaged segments must be removed even if the archive or a follower still needs them.
     pub(crate) fn ends_retention(&self, context: &Context) -> bool {
         self.in_log_since_ns.is_some_and(|since_ns| {
             context.lifecycle.is_draining()
@@ -53,7 +53,7 @@ impl Damage {
         self.stamps.remove(&(shard, index));
     }
 
-    /// Remembers a checkpoint that has just got its name.
+    /// Records the metadata of a checkpoint file that has just received its final name.
     pub(super) fn note_written(&mut self, context: &Context, shard: ShardId, index: Index) {
         self.forget_stamp(shard, index);
         if let Ok(Some(stamp)) = context.host.file_stamp(&checkpoint_path(context, shard, index)) {

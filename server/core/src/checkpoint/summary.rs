@@ -1,5 +1,5 @@
-//! Writes the summary of a core's log after its checkpoints, so that a start can skip the records
-//! that they cover. The file is only a cache, so it is neither synced nor replaced atomically.
+//! Writes a summary of a core's log after checkpoints, so that recovery can skip the records that
+//! they cover. The file is only a cache, so it is neither synced nor replaced atomically.
 
 use base::directory::orders::StorageOperation;
 use base::limits::CHECKPOINT_RETRY_NS;
@@ -13,7 +13,7 @@ use crate::context::Context;
 
 #[derive(Default)]
 pub(super) struct SummaryFile {
-    /// A checkpoint has been added since the last attempt.
+    /// Whether a checkpoint has been added since the last attempt to write a summary.
     pub is_due: bool,
     pub is_being_written: bool,
     /// The contents, while the file is being created.

@@ -1,5 +1,5 @@
-//! The duration of a core's saves, for INFO. A save is one checkpoint, or all that were requested
-//! together.
+//! Measures the duration of a core's saves, for INFO. A save is one checkpoint, or all checkpoints
+//! that were requested together.
 
 use crate::metrics::counters::{Counter, Counters};
 
@@ -7,7 +7,7 @@ use crate::metrics::counters::{Counter, Counters};
 pub(super) struct Timing {
     pub began_ns: Option<u64>,
     last_duration_ns: Option<u64>,
-    /// Failed checkpoints since the last good one.
+    /// The number of failed checkpoints since the last successful one.
     pub failures_in_row: u64,
 }
 
@@ -16,7 +16,7 @@ impl Timing {
         self.last_duration_ns = self.began_ns.take().map(|ns| now_ns.saturating_sub(ns));
     }
 
-    /// BGSAVE and BGREWRITEAOF do the same, so their fields have the same values.
+    /// BGSAVE and BGREWRITEAOF are the same operation, so their fields report the same values.
     pub(super) fn report(&self, counters: &mut Counters, is_requested: bool, now_ns: u64) {
         let Timing { began_ns, last_duration_ns, failures_in_row } = *self;
         // A requested save may still wait for its first checkpoint.

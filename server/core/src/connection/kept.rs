@@ -1,4 +1,4 @@
-//! Decides how much of its input a leader's own client keeps for a deposition (ADR 113).
+//! Keeps the recent input of a leader's own client, in case the leader is deposed (ADR 113).
 
 use std::mem::discriminant;
 
@@ -8,7 +8,7 @@ use super::replies::kept::{Boundary, Trace};
 use super::{Connection, ReplyMode};
 
 impl Connection {
-    /// Keeps input that has just arrived, before any of it runs.
+    /// Saves a copy of input that has just arrived. Call this before any of the input runs.
     pub(crate) fn keep_for_deposition(&mut self, input: &[u8], now_ns: u64) {
         let is_at_boundary = self.may_run()
             && self.transaction.is_none()
@@ -51,7 +51,7 @@ impl Connection {
         }
     }
 
-    /// Frees a large buffer once nothing in it is needed. Call when the ready replies have left.
+    /// Frees a large input buffer that is no longer needed. Call this after sending ready replies.
     #[inline]
     pub(crate) fn free_kept_input(&mut self) {
         if self.replies.kept.bytes.capacity() > IDLE_BUFFER_BYTES_MAX
@@ -63,13 +63,13 @@ impl Connection {
         }
     }
 
-    /// Records what the present command has done, if its input is kept.
+    /// Records a side effect of the current command, if the command's input is kept.
     pub(crate) fn keep_trace(&mut self, trace: impl FnOnce() -> Trace) {
         let (kept, number) = (&mut self.replies.kept, self.replies.origin.count);
         if kept.boundaries.is_empty() {
             return;
         }
-        // A script may select a database any number of times.
+        // Keep only the first trace of each kind, since a script may SELECT any number of times.
         let trace = trace();
         let own = kept.traces.iter().rev().take_while(|(of, _)| *of == number);
         if !own.map(|(_, it)| discriminant(it)).any(|it| it == discriminant(&trace)) {

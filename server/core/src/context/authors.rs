@@ -10,9 +10,9 @@ use crate::mesh::routing::deposition::Author;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Record {
-    /// An operation of a client of core `origin` takes effect with this entry.
+    /// This entry holds the changes of an operation, whose client is on core `origin`.
     Wrote { origin: u16, author: Author, shard: u16, index: u64 },
-    /// A scatter of this core has a connection's commands up to this number.
+    /// A scatter from this core includes the commands of `conn` up to `number`.
     Joined { scatter: u64, conn: ConnId, number: u64 },
 }
 
@@ -38,7 +38,8 @@ impl Authors {
         self.newer.len() >= AUTHOR_RECORDS_MIN
     }
 
-    /// `batches` are the numbers of the commit gate's unreleased batches, including the open one.
+    /// Drops the older generation if it is released, or if the newer one has reached its limit. The
+    /// pair has the numbers of the commit gate's oldest unreleased batch and its open batch.
     #[inline(never)]
     pub(crate) fn begin_generation(&mut self, now_ns: u64, (oldest_batch, open_batch): (u64, u64)) {
         let (end_ns, last_batch) = self.older_end;

@@ -1,5 +1,5 @@
 //! Collects the outcomes of this node's forwarded commands from the entries that a core applies
-//! (ADR 112). Nearly all come after their replies, so they are passed on lazily.
+//! (ADR 112). Most arrive after their replies and are never needed, so they are sent in batches.
 
 use base::limits::OUTCOME_BATCH_BYTES;
 use replication::ids::Incarnation;
@@ -8,9 +8,9 @@ use crate::connection::tunnel::outcome::{first_id, sender_of, tag_of};
 
 #[derive(Default)]
 pub(crate) struct AppliedOutcomes {
-    /// The number of this start of the node.
+    /// Distinguishes this run of the node from its earlier runs.
     pub incarnation: u64,
-    /// By the core that has forwarded the command. Each outcome follows its length, a `u32`.
+    /// One batch for each core that forwards commands. A `u32` length precedes each outcome.
     by_core: Vec<Vec<u8>>,
     pub has_full_batch: bool,
 }

@@ -1,18 +1,18 @@
-//! What a core expects soon, so that polling is worth its processor time (ADR 107).
+//! Predicts whether an event will arrive soon enough to be worth polling for (ADR 107).
 
 use base::limits::REQUEST_POLL_NS;
 
-/// A prompt request adds one to the score, and a late one takes two. So a core polls while more
-/// than two thirds of the requests are prompt.
+/// A request within `REQUEST_POLL_NS` of the last reply adds one to the score, and a later request
+/// subtracts two. So a core polls while more than two thirds of the requests arrive in time.
 const SCORE_MAX: u8 = 8;
 const POLLING_SCORE_MIN: u8 = 4;
 
 #[derive(Default)]
 pub(crate) struct Polling {
-    /// The time of the last reply, until the next request.
+    /// The time of the last reply. `None` once the next request has arrived.
     replied_ns: Option<u64>,
     score: u8,
-    /// A forwarded command is probably unanswered.
+    /// Whether a forwarded command is probably still unanswered.
     pub awaits_answers: bool,
 }
 

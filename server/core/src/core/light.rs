@@ -1,7 +1,7 @@
-//! Tells the messages for which a sender may run the turn of a sleeping core (ADR 107).
+//! Decides which messages are light enough for the sender to run a sleeping core's turn (ADR 107).
 //!
-//! A light message is little work, and its turn probably ends without I/O. A wrong guess costs only
-//! time: the runtime then wakes the core for the I/O.
+//! A light message needs little work, and its turn probably ends without I/O. A wrong guess only
+//! costs time, because the runtime then wakes the receiver to do the I/O.
 
 use base::limits::{LIGHT_BYTES_MAX, LIGHT_COMMANDS_MAX, LIGHT_DELEGATIONS_MAX};
 use engine::args::Args;
@@ -15,9 +15,9 @@ use crate::mesh::routing::delegation::Delegation;
 use crate::mesh::routing::scatter::Scatter;
 use crate::mesh::routing::trip::Grant;
 
-/// `core` is the sender or the receiver.
+/// `core` may be either the sender or the receiver of the message.
 pub(super) fn is_light(core: &Core, message: &Message) -> bool {
-    // A write must be logged without I/O of the receiver, and must not serve a blocked client.
+    // A write is light only if the receiver needs no I/O to log it, and it wakes no blocked client.
     let may_write = !core.replication.replicas.is_grouped()
         && core.store.scheduler.may_use_journal()
         && core.waiting.blocked_count() == 0;
@@ -69,8 +69,8 @@ fn are_light_scatters<'a>(mut scatters: impl Iterator<Item = &'a Scatter>) -> bo
     })
 }
 
-/// A result goes to a client's core, which has the socket. A slow script gives up after a slice,
-/// but loading its code cannot. Only the owner knows whether it has done that.
+/// A result is never light, since the client's core must write it to a socket. A slow script stops
+/// after one slice, but loading a script cannot stop. Only the owner knows if the script is loaded.
 fn is_light_delegation(core: &Core, delegation: &Delegation) -> bool {
     let (head, args) = (&delegation.head, delegation.command.as_args());
     let needs_loading = || {

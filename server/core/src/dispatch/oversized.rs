@@ -10,7 +10,7 @@ use engine::error::CommandError;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 
-/// A shorter command is received whole, and takes the usual path.
+/// A command below this size is received completely, and then checked as usual.
 pub(super) const EARLY_REFUSAL_BYTES_MIN: usize = 1 << 20;
 
 impl Core {
@@ -43,8 +43,8 @@ impl Core {
     }
 }
 
-/// Discards input of a refused command. Returns the bytes used. If the command is incomplete, the
-/// connection keeps its skipper.
+/// Discards the input of a refused command, and returns the number of bytes consumed. The
+/// connection keeps its skipper until the whole command has arrived.
 #[cold]
 pub(super) fn skip_refused(connection: &mut Connection, input: &[u8]) -> usize {
     let Some(skipper) = &mut connection.skipper else { return 0 };

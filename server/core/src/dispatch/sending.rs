@@ -5,7 +5,7 @@ use base::machine::io::{ConnId, Output};
 use crate::clients::note_sending;
 use crate::core::Core;
 
-/// A smaller reply hardly changes its client's memory, which is measured again after the send.
+/// A smaller reply is not worth measuring the client's memory for, as that is done after the send.
 const NOTED_BYTES_MIN: usize = 1 << 10;
 
 impl Core {
@@ -70,7 +70,7 @@ impl Core {
             && !connection.query.is_empty()
             && let Some(connection) = self.clients.connections.take(conn)
         {
-            // The released commands were silent, so no completed send resumes the later ones.
+            // The released commands sent no reply, so no send completion will resume the client.
             self.reschedule_connection(connection);
         }
     }

@@ -1,4 +1,4 @@
-//! The effects of the pause barrier on a core: when it has drained, and how its clients resume.
+//! Decides when a core has drained at the pause barrier, and resumes its clients afterwards.
 
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
@@ -25,7 +25,7 @@ impl Core {
             && !clients.connections.iter().any(|it| matches!(it.waiting, Waiting::Publishing(_)))
     }
 
-    /// Holds writes for the archive's final cut, until this time or the next call.
+    /// Pauses writes for the archive's final cut until `until_ns`. A later call replaces that time.
     pub(crate) fn hold_for_final_cut(&mut self, until_ns: u64) {
         let barrier = &mut self.replication.handover.barrier;
         barrier.final_cut_until_ns = Some(until_ns);
@@ -33,7 +33,7 @@ impl Core {
         barrier.apply_to(&mut self.context.pause);
     }
 
-    /// Ends a final cut's hold that has not been renewed by this time.
+    /// Ends the pause of a final cut if its deadline has passed.
     #[inline]
     pub(crate) fn expire_final_cut(&mut self, now_ns: u64) {
         let deadline_ns = &mut self.replication.handover.barrier.final_cut_until_ns;
@@ -42,13 +42,13 @@ impl Core {
         }
     }
 
-    /// The first time at which CLIENT PAUSE or the final cut's hold ends.
+    /// The earliest time at which CLIENT PAUSE or the pause of a final cut ends.
     pub(crate) fn pause_wake_ns(&self) -> Option<u64> {
         let final_cut_ns = self.replication.handover.barrier.final_cut_until_ns;
         self.context.pause.ends_ns().into_iter().chain(final_cut_ns).min()
     }
 
-    /// Resumes the clients, as far as no other reason holds them.
+    /// Removes one reason for the pause. Clients resume unless another reason still applies.
     #[cold]
     pub(crate) fn release_barrier(&mut self, reason: Reason) {
         let barrier = &mut self.replication.handover.barrier;

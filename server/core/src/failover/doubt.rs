@@ -1,5 +1,6 @@
-//! Numbers a tunnel's commands, and keeps its client waiting if the leader is lost with writes in
-//! flight. The log then shows which of them have run, and the others are resent (ADR 112).
+//! Numbers the commands of a tunnel, and keeps its client waiting if the leader is lost with writes
+//! in flight. The log then shows which commands have run, and the follower resends the others
+//! (ADR 112). A command is in doubt until the log has shown its outcome.
 
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
@@ -19,7 +20,7 @@ use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::routes::tunnel::state::Tunnels;
 
-/// In election timeouts: longer than a failover with a second election.
+/// The election timeouts that a client waits for: more than a failover with two elections takes.
 const FAILOVER_TIMEOUTS: u64 = 5;
 
 /// How long a client waits for the outcome of its commands.
@@ -56,9 +57,9 @@ pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection, c
 }
 
 impl Tunnels {
-    /// Tells the leader how to log the next commands. Returns false if they must wait for the
-    /// replies to earlier ones: the tunnel's tag is running out of numbers, the term has changed,
-    /// or a write would overtake a command whose reply is not logged.
+    /// Tells the leader how to log the next commands. Returns false if those commands must wait for
+    /// earlier replies. They wait if the tunnel's tag is running out of numbers, if the term has
+    /// changed, or if a write would overtake a command whose reply is not logged.
     #[inline]
     pub(crate) fn prepare_commands(
         &mut self,
@@ -84,7 +85,8 @@ impl Tunnels {
         let Some(ledger) = &mut tunnel.ledger else { return true };
         ledger.forget_before(ledger.id_after(answered_count));
         let keeps_replies = tunnel.queue.needs_logged_replies(ledger.has_waited);
-        // A blocked command may never be answered, and the leader must see the client's close.
+        // Do not wait behind a blocked command. It may never be answered, and the leader must still
+        // notice if the client disconnects.
         if keeps_replies
             && !ledger.keeps_replies
             && tunnel.queue.is_under_way()
@@ -116,7 +118,7 @@ impl Tunnels {
             return;
         }
         self.end_ledger(tunnel);
-        // A tag modulo the number of cores is the core that has given it.
+        // A tag modulo the number of cores is the id of the core that assigned the tag.
         let cores = context.config.cores as u32;
         let tag = loop {
             self.last_serial = (self.last_serial + 1) % (TAG_COUNT / cores);
@@ -140,7 +142,7 @@ impl Tunnels {
         }
     }
 
-    /// Handles a connection to the leader that is lost without a last message.
+    /// Handles the loss of a connection that the leader did not close with a final message.
     pub(crate) fn lose_upstream(
         &mut self,
         context: &mut Context,
@@ -168,7 +170,7 @@ impl Tunnels {
         self.dirty.push(connection.id);
     }
 
-    /// Disconnects a client in doubt once it has waited too long.
+    /// Disconnects a client that has waited too long for the outcome of its commands.
     pub(crate) fn limit_doubt(
         &mut self,
         context: &mut Context,
@@ -179,7 +181,7 @@ impl Tunnels {
         let Some((since_ns, term)) = ledger.and_then(|it| Some((it.lost_ns?, it.term))) else {
             return;
         };
-        // Without an election, the leader may still be there, and the log will never tell.
+        // Without an election the old leader may still serve, and the log will decide nothing.
         let wait_ns = doubt_ns_max(context, context.first_shard_term > term);
         match context.now.mono_ns < since_ns + wait_ns {
             true => self.wake_by(since_ns + wait_ns),
@@ -200,7 +202,7 @@ impl Tunnels {
 }
 
 impl Core {
-    /// Answers a client in doubt from the log, once its leader's term is settled.
+    /// Answers commands in doubt from the log, once no further outcome of their term can arrive.
     #[cold]
     pub(crate) fn settle_doubt(&mut self, connection: &mut Connection) {
         let Core { context, waiting, tunnels, .. } = self;

@@ -1,9 +1,10 @@
-//! Brings the outcomes that a follower applies to its tunnels, and finds out when no further one
-//! can come (ADR 112).
+//! Delivers the outcomes that a follower applies to its tunnels, and detects when the last outcome
+//! of a term has arrived (ADR 112).
 //!
-//! A tunnel's commands run only in one term of shard 0. A leader that serves in a later term has
-//! every entry of theirs that will ever take effect. So the coordinator asks each new leader for a
-//! read point. The earlier terms are settled once all cores have applied that point.
+//! A tunnel's commands run in only one term of shard 0. A leader that serves in a later term has
+//! every entry of the earlier terms that will ever take effect. So the coordinator asks each new
+//! leader for a read point, called the fence. The earlier terms are settled once all cores have
+//! applied the entries up to the fence.
 
 use base::limits::OUTCOME_BATCH_BYTES;
 use replication::ids::ShardId;
@@ -17,7 +18,7 @@ use crate::mesh::routing::outcomes::OutcomeMessage;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Mode;
 
-/// Distinguishes a fence's queries from those of readers, which a time identifies.
+/// Set in the id of a query for a fence. The id of a reader's query is a plain timestamp.
 const QUERY_FLAG: u64 = 1 << 63;
 
 impl Core {
@@ -30,7 +31,7 @@ impl Core {
         if term == self.context.first_shard_term && shard_count == fence.shard_count {
             return;
         }
-        // A split begins other logs, with terms of their own.
+        // A split starts new logs, whose terms are unrelated to those of the old logs.
         let has_split = std::mem::replace(&mut fence.shard_count, shard_count) != shard_count;
         (fence.query, fence.pending_cores) = (Some((QUERY_FLAG | self.context.now.mono_ns, 0)), 0);
         if has_split {
@@ -109,7 +110,7 @@ impl Core {
         let fence = &mut self.tunnels.fence;
         fence.query = None;
         fence.pending_cores = self.context.config.cores;
-        // This core gets the message too, so that it has a further turn.
+        // This core sends the message to itself too, which guarantees it another turn.
         for core in 0..self.context.config.cores as u16 {
             let message = OutcomeMessage::Fence(self.context.first_shard_term, point.clone());
             send(&mut self.context, core, message);
@@ -163,7 +164,7 @@ impl Core {
         }
     }
 
-    /// This core handles the message at once.
+    /// Sends the message to the other cores, and handles it on this core immediately.
     fn tell_all_cores(&mut self, message: OutcomeMessage) {
         for core in self.context.other_cores() {
             send(&mut self.context, core, message.clone());

@@ -58,8 +58,8 @@ impl Core {
         }
     }
 
-    /// Takes the next leadership transition for all of this core's shards. Returns whether there
-    /// was one, after which their Raft groups must be driven again.
+    /// Performs the next leadership transition for all of this core's shards. Returns whether there
+    /// was a transition, in which case the Raft groups must be driven again.
     pub(super) fn advance_leadership(&mut self) -> bool {
         self.announce_term();
         if self.replication.must_step_down() {
@@ -95,8 +95,8 @@ impl Core {
         }
     }
 
-    /// Ends the leader epoch. A client with a command in flight is frozen, since its write is in
-    /// doubt and its read may show uncommitted data. After a planned hand-over there is none.
+    /// Ends the leader epoch. Clients with commands in flight are frozen, since their writes are in
+    /// doubt and their reads may show uncommitted data. A planned hand-over leaves no such client.
     pub(crate) fn end_leader_epoch(&mut self, notify_cores: bool) {
         self.end_reservations();
         let epoch = self.replication.leadership.epoch();
@@ -174,7 +174,7 @@ impl Core {
             self.close_inbound_tunnels(|_| true);
             self.replication.spread.clear_moves();
         } else if !self.replication.leadership.routes_by_slot() {
-            // Their followers may have resent their commands to the leader of a term in between.
+            // Close the tunnels of other terms, whose commands may have been resent elsewhere.
             let term = self.context.first_shard_term;
             self.close_inbound_tunnels(|it| {
                 it.replies.origin.binding.is_some_and(|it| it.1 != term)
@@ -185,8 +185,8 @@ impl Core {
         }
     }
 
-    /// Disconnects the subscribers that cannot move to the next leader, and tracking clients. That
-    /// shows them that they may have missed messages.
+    /// Moves subscribers to the next leader where possible. Disconnects the other subscribers and
+    /// all tracking clients, so that they know that they may have missed messages.
     pub(crate) fn disconnect_subscribers(&mut self) {
         let direct_clients = self
             .clients
@@ -201,7 +201,7 @@ impl Core {
         }
     }
 
-    /// Local clients outlast a change of leader. Their blocking commands move to the new
+    /// Prepares this node's own clients for the next leader. Their blocking commands move to that
     /// leader, and their watched keys count as changed.
     pub(crate) fn move_blocked_to_leader(&mut self) {
         let direct_clients =
@@ -225,8 +225,8 @@ impl Core {
         }
     }
 
-    /// After a hand-over for shutdown, ends the waits of clients that are blocked on keys or in
-    /// WAIT, or that watch keys, since they must go to the new leader. Other clients stay for now.
+    /// After a hand-over for shutdown, disconnects the clients that are blocked on keys or in WAIT,
+    /// or that watch keys, since they need the new leader. Other clients stay connected for now.
     pub(super) fn unblock_for_shutdown(&mut self) {
         let (mut blocked, mut watching): (Vec<ConnId>, Vec<ConnId>) = Default::default();
         for connection in
@@ -261,7 +261,7 @@ impl Core {
         }
     }
 
-    /// Advances a hand-over, after this event loop iteration's replies are sent.
+    /// Advances a hand-over. Runs after this turn's replies are sent.
     pub(crate) fn advance_handover(&mut self) {
         self.replication.handover.on_turn();
         if self.replication.handover.is_idle() {
@@ -280,7 +280,7 @@ impl Core {
         }
     }
 
-    /// Everything that was executed here is committed, and its replies are out.
+    /// Whether everything that this core has executed is committed, and all replies are sent.
     fn can_hand_over(&self) -> bool {
         let Core { store, replication, clients, .. } = self;
         // A reply passed to the kernel counts as sent, even if unread.
@@ -361,7 +361,7 @@ impl Core {
             })
     }
 
-    /// After SIGTERM: once every acknowledged write is durable and every reply out, the core stops.
+    /// After SIGTERM, stops the core once all acknowledged writes are durable and all replies sent.
     pub(crate) fn stop_if_drained(&mut self) {
         if !self.context.lifecycle.is_draining() || self.context.lifecycle.is_stopped() {
             return;
@@ -389,7 +389,7 @@ impl Core {
         if let Some(log) = &mut self.store.log
             && !log.seal()
         {
-            // The last record says that everything before it is durable; wait for it too.
+            // The seal records that the log before it is durable. Wait until the seal is durable.
             return self.store.push_log_operations(&mut self.context);
         }
         self.context.lifecycle.stop();

@@ -1,5 +1,5 @@
-//! A change of leader, as a core and its clients go through it. `replica::lead` decides which node
-//! leads. The architecture page has the trace of a failover.
+//! Takes a core and its clients through a change of leader. `replica::lead` decides which node
+//! leads. The architecture page traces a failover step by step.
 //!
 //! - `lead`: the start and the end of this node's leadership. Read first.
 //! - `barrier`: the pause of a planned hand-over. `subscribers`: their move to the next leader.

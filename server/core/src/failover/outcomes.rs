@@ -1,8 +1,8 @@
-//! Logs the outcome of a command that a follower has forwarded, in the entry with its effects (ADR
-//! 112). For the leader's own clients, only the author of a write is recorded, in memory (ADR 113).
+//! Logs the outcome of a command that a follower has forwarded, in the same entry as its effects
+//! (ADR 112). For the leader's own clients, records only who wrote an entry, in memory (ADR 113).
 //!
-//! Invariant: such a command changes data only together with an outcome. The follower resends a
-//! command whose outcome it does not find.
+//! Invariant: a forwarded command never changes data without logging an outcome. The follower
+//! resends any command whose outcome it does not find.
 
 use base::limits::{OUTCOME_READ_BYTES_MAX, OUTCOME_REPLY_BYTES_MAX};
 use base::placement::add_shard;
@@ -30,7 +30,7 @@ impl HeldReply<'_> {
         }
     }
 
-    /// The client's core, and its command. The reply must have no label.
+    /// Returns the client's core and the command's identity. Only for a reply without a label.
     #[inline(always)]
     pub(crate) fn author(&self, local_core: u16) -> (u16, Author) {
         let (core, conn, number) = match self {
@@ -44,7 +44,7 @@ impl HeldReply<'_> {
         (core, Author::Command { conn, number })
     }
 
-    /// A shared string belongs before the last line end.
+    /// The reply's bytes in three pieces. A shared string goes before the final CRLF.
     fn pieces(&self) -> [&[u8]; 3] {
         let (frame, body): (_, Option<&SharedBytes>) = match self {
             HeldReply::Client { connection, start, body } => {
@@ -60,8 +60,8 @@ impl HeldReply<'_> {
 }
 
 impl Core {
-    /// Records an operation if it has changed one of these shards. Its changes are atomic, so one
-    /// entry stands for all.
+    /// Records the author of an operation that has changed any of these shards. The changes are
+    /// atomic, so recording one of their entries is enough.
     #[inline(never)]
     pub(crate) fn record_author(&mut self, (origin, author): (u16, Author), shards: &[u16]) {
         let mut held = shards.iter().filter_map(|shard| self.store.shards.get((*shard).into()));
@@ -71,7 +71,7 @@ impl Core {
         }
     }
 
-    /// Call before the reply is held.
+    /// Logs the outcome of a forwarded command, if necessary. Call this before holding the reply.
     #[inline(never)]
     pub(crate) fn log_outcome(&mut self, label: Label, reply: &mut HeldReply<'_>, shards: &[u16]) {
         let pieces = reply.pieces();
@@ -81,8 +81,8 @@ impl Core {
         if let Some(&shard) = shards.iter().find(wrote).filter(|_| len > 0) {
             return self.append_outcome(shard, (label, 0, true), pieces, true);
         }
-        // A reply from several shards must not outlast any write that it shows. If its outcome
-        // counts as a write, holding the reply links their entries.
+        // A logged reply from several shards must not survive without the writes that it shows. So
+        // its outcome counts as a write, which links the shards' entries when the reply is held.
         let may_link = !matches!(reply, HeldReply::Remote { .. })
             && shards
                 .iter()
@@ -106,7 +106,7 @@ impl Core {
         }
     }
 
-    /// As [`Core::log_outcome`] for a part of a round, whose shards are linked already.
+    /// Like [`Core::log_outcome`], for a part of a round, whose shards are already linked.
     #[inline(never)]
     pub(crate) fn log_part_outcome(
         &mut self,
@@ -131,7 +131,7 @@ impl Core {
         self.append_outcome(shard, (label, share, has_changed), [reply, &[], &[]], true);
     }
 
-    /// Whether a command that changes nothing may add to the log, as a read of an expired key may.
+    /// Whether a command that changes nothing may append to the log now.
     fn may_log_reads(&self) -> bool {
         self.replication.may_expire_and_evict(&self.context)
             && !self.context.pause.is_data_frozen()

@@ -1,8 +1,8 @@
 //! Moves subscribers to the next leader in a planned hand-over (ADR 103).
 //!
-//! The old leader turns each client's subscriptions into internal commands. The client's own node
-//! sends those to the new leader, which runs no other command meanwhile. So no message is missed.
-//! `replica::lead::subscribers` decides when that wait ends.
+//! The old leader encodes each client's subscriptions as internal commands. The client's own node
+//! sends those commands to the new leader, which runs nothing else until they arrive, so no message
+//! is missed. `replica::lead::subscribers` decides when the new leader stops waiting.
 
 use base::limits::RESUBSCRIBED_NAMES_MAX;
 use engine::args::Args;
@@ -16,12 +16,12 @@ use crate::connection::tunnel::words::{ARRIVED, MOVED, RESUBSCRIBE, write_comman
 use crate::core::Core;
 use crate::routes::tunnel::session::session_of;
 
-/// The number of this core's subscribers that the next leader is to wait for.
+/// The number of this core's subscribers that the next leader must wait for.
 pub(crate) fn count_movable(core: &Core) -> usize {
     core.clients.connections.iter().filter(|it| is_movable(core, it)).count()
 }
 
-/// At the old leader: proxies the subscriptions of its own client from now on. False if it cannot.
+/// At the old leader: moves a local client's subscriptions to a tunnel. Returns false on failure.
 pub(crate) fn move_to_leader(core: &mut Core, connection: &mut Connection) -> bool {
     let Some(commands) = encode(core, connection, b"") else { return false };
     let Core { context, pubsub, tunnels, .. } = core;
@@ -44,7 +44,7 @@ pub(crate) fn send_to_follower(core: &Core, connection: &mut Connection) {
     }
 }
 
-/// At the new leader: runs one of those commands. A client that is too late is disconnected.
+/// At the new leader: restores subscriptions, or disconnects the client if it has arrived too late.
 #[cold]
 pub(crate) fn resubscribe(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
     let Core { context, store, replication, pubsub, .. } = core;
@@ -67,13 +67,13 @@ pub(crate) fn resubscribe(core: &mut Core, connection: &mut Connection, args: Ar
     }
 }
 
-/// The clients of a leader that shuts down have to connect elsewhere.
+/// A leader that shuts down cannot move its own clients, which must connect to another node.
 fn is_movable(core: &Core, connection: &Connection) -> bool {
     connection.can_move_subscriptions()
         && (connection.is_tunnelled() || !core.replication.handover.stops())
 }
 
-/// The commands that restore a client's subscriptions, each after `marker`.
+/// Encodes the commands that restore a client's subscriptions, each preceded by `marker`.
 fn encode(core: &Core, connection: &Connection, marker: &[u8]) -> Option<Vec<u8>> {
     let term = core.replication.handed_over_term().filter(|_| is_movable(core, connection))?;
     let (term, subscriptions) = (term.0.to_string(), connection.subscriptions.as_ref()?);

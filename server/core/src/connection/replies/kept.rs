@@ -1,5 +1,5 @@
-//! The recent input of a leader's own client, from which its commands run again if the leader is
-//! deposed and their entries are lost (ADR 113).
+//! The recent input of a leader's own client. If the leader is deposed, the commands whose entries
+//! were lost run again from this input (ADR 113).
 //!
 //! Commands are numbered as in `Origin::count`.
 
@@ -12,25 +12,25 @@ use engine::table::alloc_size;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Boundary {
     pub offset: usize,
-    /// The number of the command before it.
+    /// The number of the last command before the boundary.
     pub count: u64,
-    /// No command after it has run before this time.
+    /// No command after the boundary has run before this time.
     pub reached_ns: u64,
     pub is_watching: bool,
-    /// The replies before it end within this many segments.
+    /// The replies of all earlier commands lie within this many reply segments.
     pub segment_count: u64,
 }
 
-/// What a command has done that its bytes do not show.
+/// Something that happened to a command, and that cannot be derived from its input.
 #[derive(Debug)]
 pub(crate) enum Trace {
-    /// It has left this database.
+    /// The command selected another database. The value is the previous database.
     Selected(u16),
-    /// It was refused before it ran or was queued.
+    /// The command was refused before it could run or be queued.
     Rejected,
-    /// It has blocked. `resolved` has the stream ids that `$` stood for.
+    /// The command blocked. `resolved` has its arguments with `$` replaced by stream ids.
     Blocked { resolved: Option<OwnedArgs>, deadline_ns: Option<u64> },
-    /// The messages of its transaction or script have left.
+    /// The command was a transaction or script that published messages.
     Published,
 }
 
@@ -40,11 +40,11 @@ pub(crate) struct KeptInput {
     pub bytes: Vec<u8>,
     /// Empty while nothing is kept.
     pub boundaries: VecDeque<Boundary>,
-    /// In order, each with the number of its command.
+    /// The traces in order, each with the number of its command.
     pub traces: Vec<(u64, Trace)>,
     /// When a blocked command last ran again, with no earlier reply outstanding.
     pub woken_ns: u64,
-    /// The client waits for the outcome of its commands, and is sent nothing.
+    /// Whether the client is waiting for the outcome of its commands. Nothing is sent meanwhile.
     pub is_frozen: bool,
 }
 
@@ -59,7 +59,7 @@ impl KeptInput {
         alloc_size(self.bytes.capacity())
     }
 
-    /// Drops the input before the last boundary whose replies have left.
+    /// Drops the input before the last boundary whose earlier replies have all been sent.
     pub(crate) fn trim(&mut self, sent_segments: u64) {
         let passed = self.boundaries.iter().take_while(|it| it.segment_count <= sent_segments);
         let Some(last) = passed.count().checked_sub(1).filter(|last| *last > 0) else { return };

@@ -1,4 +1,4 @@
-//! Counts, replaces or discards the replies that have not left when this node loses leadership.
+//! Counts, replaces or discards a client's unsent replies when this node loses leadership.
 
 use super::shared::CRLF_BYTES;
 use super::{Hold, Replies};
@@ -27,7 +27,7 @@ impl Replies {
         (self.popped_segments, self.popped_segments + self.held.len() as u64)
     }
 
-    /// Replaces each reply that has not left by an error. Returns how many there were.
+    /// Replaces each unsent reply with an error. Returns the number of replies replaced.
     pub(crate) fn replace_all(&mut self, error: &str) -> usize {
         let mut count = self.awaited_replies();
         while !self.held.is_empty() {
@@ -49,7 +49,7 @@ impl Replies {
         slots.map(replies).sum()
     }
 
-    /// The replies that have not left, including awaited ones. `None` if their number is unknown.
+    /// The number of unsent replies, including those that other cores owe. `None` if it is unknown.
     pub(crate) fn unsent_count(&self) -> Option<usize> {
         let has_unknown_slot = self.held.iter().any(|it| {
             matches!(it.hold, Hold::Answer { .. })
@@ -96,8 +96,8 @@ impl Replies {
         (last.batch_replies > 0).then_some(last.batch_replies.into())
     }
 
-    /// Keeps the first `count` ready replies, and discards all others and all slots. Returns false
-    /// if fewer are ready, or if one of them `is_refusal`.
+    /// Keeps the first `count` ready replies, and discards all other replies and slots. Returns
+    /// false, and keeps nothing, if fewer are ready or if `is_refusal` matches one of them.
     pub(crate) fn keep_first(&mut self, count: usize, is_refusal: impl Fn(&[u8]) -> bool) -> bool {
         let buffer = std::mem::take(&mut self.ready);
         let mut ready = self.splice(buffer).parts().collect::<Vec<_>>().concat();
@@ -107,7 +107,7 @@ impl Replies {
         ready.truncate(if is_whole { starts[count] } else { 0 });
         let Replies { sending_bytes, order, origin, kept, check, .. } = std::mem::take(self);
         *self = Replies { ready, sending_bytes, order, origin, kept, check, ..Replies::default() };
-        // These replies have waited long enough, so they do not wait for the repeated commands.
+        // Send the kept replies at once, without waiting for the commands that run again.
         self.has_overlapping_requests = true;
         is_whole
     }

@@ -1,5 +1,5 @@
-//! What a follower knows from its log about the commands in flight on one connection to the leader
-//! (ADR 112).
+//! A follower's record of the outcomes that it has found in its log, for the commands in flight on
+//! one connection to the leader (ADR 112).
 
 use std::collections::VecDeque;
 
@@ -14,20 +14,20 @@ use super::scanner::{ScanResult, Scanner};
 #[derive(Debug)]
 pub(crate) struct Ledger {
     pub first_id: u64,
-    /// The commands that the tunnel's queue had answered before the one with that id.
+    /// The number of commands that the tunnel had answered before the command with `first_id`.
     pub first_count: u64,
     /// The only term of shard 0 in which the commands can run.
     pub term: Term,
-    /// The leader logs the replies of commands that change nothing.
+    /// Whether the leader also logs the replies of commands that change nothing.
     pub keeps_replies: bool,
-    /// A write has had to wait for replies that were not logged. From then on, the reply of a lone
-    /// write is logged too, so that the next write does not wait for its commit.
+    /// Whether a write has ever waited for replies that were not logged. If so, the reply is logged
+    /// even for a write with nothing else in flight, so that the next write need not wait for it.
     pub has_waited: bool,
     /// The outcomes of the commands before this id may be in entries that this node has skipped.
     pub skipped_before: u64,
-    /// The connection was lost at this time, and its commands are in doubt.
+    /// When the connection was lost. If this is set, the commands in flight are in doubt.
     pub lost_ns: Option<u64>,
-    /// Those that have come before their replies, roughly in order.
+    /// The outcomes that arrived before the leader's replies, roughly in order of their ids.
     outcomes: VecDeque<Outcome<Box<[u8]>>>,
     reply_bytes: usize,
 }
@@ -54,14 +54,14 @@ impl Ledger {
         }
     }
 
-    /// The id of the command that follows this many of the tunnel's queue.
+    /// The id of the command that follows the first `count` commands of the tunnel.
     #[inline]
     pub(crate) fn id_after(&self, count: u64) -> u64 {
         replication::invariant!(count >= self.first_count, "a command precedes its ledger");
         self.first_id + (count - self.first_count)
     }
 
-    /// Whether the commands before this id have all been numbered.
+    /// Whether all ids before `end_id` fit into the range of this ledger's tag.
     pub(crate) fn has_numbered(&self, end_id: u64) -> bool {
         end_id - self.first_id <= NUMBER_COUNT
     }
@@ -90,13 +90,13 @@ impl Ledger {
         }
     }
 
-    /// Call before [`Ledger::find`].
+    /// Orders the outcomes by id and part, as [`Ledger::find`] requires.
     pub(super) fn sort(&mut self) {
         self.outcomes.make_contiguous().sort_by_key(|outcome| (outcome.id, outcome.part));
     }
 
-    /// The operation whose commands have the ids from `first` through `last`. Several commands are
-    /// a transaction, which is logged whole with its EXEC, or command by command.
+    /// Looks up the operation whose commands have the ids `first` through `last`. Several ids mean
+    /// a transaction, whose reply is logged either whole under its EXEC or command by command.
     pub(super) fn find(&self, first: u64, last: u64) -> Finding {
         replication::invariant!(first >= self.first_id, "an id precedes its ledger");
         let has_changed = self.of(first, last).any(|outcome| outcome.has_changed);
@@ -140,7 +140,7 @@ impl Ledger {
     }
 }
 
-/// A transaction's logged reply lacks the answers that other cores had yet to give.
+/// Whether this is one complete reply. A transaction may be logged before all cores have answered.
 fn is_whole(reply: &[u8]) -> bool {
     let scanned = (!reply.is_empty()).then(|| Scanner::default().scan(reply));
     matches!(scanned, Some((len, ScanResult::Reply { .. })) if len == reply.len())

@@ -8,7 +8,7 @@
 //!
 //! The flags are 1 if the command has changed data, 2 if `part` is present, and 4 if the reply is
 //! left out. A follower gives each connection to the leader a new tag, and both sides number the
-//! commands on that connection. `part` is present for one key's share of a command like DEL.
+//! commands on that connection. `part` is present if a command like DEL was split by key.
 
 use engine::keyspace::Shard;
 use replication::ids::Term;
@@ -18,7 +18,7 @@ const TAG_BITS: u32 = 24;
 const INCARNATION_BITS: u32 = 8;
 const ID_BITS: u32 = 62;
 
-/// The commands that one tag can number.
+/// The number of commands that can be numbered under one tag.
 pub(crate) const NUMBER_COUNT: u64 = 1 << NUMBER_BITS;
 pub(crate) const TAG_COUNT: u32 = 1 << TAG_BITS;
 /// Nodes whose ids differ by a multiple of this number cannot be told apart.
@@ -28,7 +28,7 @@ const HAS_CHANGED: u8 = 1;
 const HAS_PART: u8 = 2;
 const LACKS_REPLY: u8 = 4;
 
-/// The part of an id that names one start of a node.
+/// The bits of an id that identify the sending node and its incarnation.
 pub(crate) fn sender_of(id: u64) -> u64 {
     id >> (TAG_BITS + NUMBER_BITS)
 }
@@ -47,18 +47,18 @@ pub(crate) fn first_id(node: u64, incarnation: u64, tag: u32) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Logged {
     IfChanged = 1,
-    /// Also if it changes nothing, since a later write of its connection might survive.
+    /// Also log a small reply that changes nothing, since a later write of the client may survive.
     IfSmall = 2,
-    /// It is part of an operation that writes.
+    /// Log any reply, because the command belongs to an operation that writes.
     Always = 3,
 }
 
-/// A command's id, and when its outcome is logged. It is never a ticket that a core has counted.
+/// A command's id, with its [`Logged`] level in the top two bits. No other ticket sets those bits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Label(pub u64);
 
 impl Label {
-    /// The label that a forwarded command carries as its ticket.
+    /// Returns the label if this ticket is one. A labelled command uses its label as its ticket.
     #[inline]
     pub(crate) fn of_ticket(ticket: u64) -> Option<Label> {
         (ticket >> ID_BITS != 0).then_some(Label(ticket))
@@ -82,28 +82,28 @@ impl Label {
 pub(crate) struct Origin {
     /// The id of the first command, and the only term of shard 0 in which commands may run.
     pub binding: Option<(u64, Term)>,
-    /// The commands since that one, including it and the present one.
+    /// The number of commands so far, counting both the first command and the current one.
     pub count: u64,
     pub keeps_replies: bool,
 }
 
-/// Marks a ticket that is the number of a command on its connection. No core counts that far.
+/// Marks a ticket that holds a command's number on its connection. No counter gets this high.
 const NUMBERED_TICKET: u64 = 1 << (ID_BITS - 1);
 
-/// The number of the command that was forwarded under a ticket that is not a [`Label`].
+/// Extracts the command's number from a ticket that is not a [`Label`].
 #[inline]
 pub(crate) fn number_of_ticket(ticket: u64) -> u64 {
     ticket & !NUMBERED_TICKET
 }
 
 impl Origin {
-    /// The ticket under which the present command goes to another core.
+    /// The ticket under which the current command is forwarded to another core.
     #[inline]
     pub(crate) fn ticket(&self) -> u64 {
         self.label(0).map_or(self.count | NUMBERED_TICKET, |label| label.0)
     }
 
-    /// The label of the present command, or of one at some distance from it.
+    /// The label of the command that is `distance` positions after the current one.
     #[inline]
     pub(crate) fn label(&self, distance: i64) -> Option<Label> {
         let (first_id, _) = self.binding?;
@@ -117,9 +117,9 @@ impl Origin {
 pub(crate) struct Outcome<R> {
     pub id: u64,
     pub has_changed: bool,
-    /// 0 for a whole command.
+    /// Identifies one key's part of a split command. 0 for a whole command.
     pub part: u32,
-    /// `None` if it is too large.
+    /// `None` if the reply was too large to keep.
     pub reply: Option<R>,
 }
 
@@ -159,7 +159,7 @@ impl<'a> Outcome<&'a [u8]> {
     }
 }
 
-/// How the replies of a command's parts make its reply.
+/// The way in which the replies of a command's parts combine into one reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Combination {
     Array = 1,
@@ -168,13 +168,13 @@ pub(crate) enum Combination {
 }
 
 impl Combination {
-    /// Parts sort by the position of their key.
+    /// Encodes the `part` field of an outcome. Encoded parts sort by the position of their key.
     pub(crate) fn part(self, key_position: u16, key_count: usize) -> u32 {
         assert!(key_position < 1 << 14 && key_count < 1 << 16, "a scatter has fewer parts");
         u32::from(key_position) << 18 | (key_count as u32) << 2 | self as u32
     }
 
-    /// The combination and the number of a command's parts.
+    /// Decodes a `part` field into the combination and the command's number of parts.
     pub(crate) fn of_part(part: u32) -> Option<(Combination, usize)> {
         let all = [Combination::Array, Combination::Sum, Combination::Ok];
         Some((all.into_iter().find(|it| *it as u32 == part % 4)?, usize::from((part >> 2) as u16)))

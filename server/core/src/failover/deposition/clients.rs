@@ -31,7 +31,7 @@ impl KeptCommand {
         self.traces.iter().any(|trace| matches!(trace, Trace::Rejected))
     }
 
-    /// The command to run again. A blocking one goes on waiting for the same data and deadline.
+    /// The command to run again. A blocking command keeps its resolved stream ids and its deadline.
     fn repetition(&self, now_ns: u64) -> OwnedArgs {
         let blocked = self.traces.iter().find_map(|trace| match trace {
             Trace::Blocked { resolved, deadline_ns } => Some((resolved, *deadline_ns)),
@@ -46,7 +46,7 @@ impl KeptCommand {
     }
 }
 
-/// Stops a client's commands and replies. It is left unchanged after an error.
+/// Suspends a client's commands and replies. On an error, the connection is left unchanged.
 pub(super) fn freeze(core: &mut Core, conn: ConnId) -> Result<FrozenClient, DoubtCause> {
     let mut connection = core.clients.connections.take(conn).ok_or(DoubtCause::Unlogged)?;
     let frozen = take_commands(&mut connection);
@@ -90,7 +90,7 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, DoubtCause
     connection.query.consume(ends[commands.len()] - ends[consumed_count]);
     let (conn, was_watching) = (connection.id, boundary.is_watching);
     let client = FrozenClient { conn, began_ns, commands, answered, was_watching };
-    // QUIT runs again.
+    // A pending QUIT is among the kept commands, and will run again.
     connection.closing = false;
     connection.count_commands(batched as u64);
     connection.replies.check.adjust(batched as i64);
@@ -98,8 +98,8 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, DoubtCause
     Ok(client)
 }
 
-/// The commands that have neither a reply nor a slot, and those that have a slot but are still in
-/// the query buffer. `None` if the client does more than run commands that get one reply each.
+/// Counts the commands that have neither a reply nor a reply slot, and those that have a slot but
+/// are still in the query buffer. Returns `None` if the client's state does not allow freezing.
 fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
     let is_quit = |spec: &CommandSpec| matches!(spec.run, Run::Server(ServerCommand::Quit));
     let has_quit = connection.last_command.is_some_and(is_quit) && !connection.unheard;
@@ -131,8 +131,8 @@ fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
     }
 }
 
-/// Parses one command for each number, as far as the input has them. Also returns the offset after
-/// each count of commands, from none on.
+/// Parses one command for each number, until the input ends. Also returns the offsets: element `n`
+/// is the end of the first `n` commands.
 fn parse(input: &[u8], numbers: impl Iterator<Item = u64>) -> (Vec<KeptCommand>, Vec<usize>) {
     let limits = ParseLimits { authenticated: true, bulk_bytes_max: input.len() as i64 };
     let mut commands = Vec::new();
@@ -190,7 +190,7 @@ impl FrozenClient {
         if !may_run_again(open, lost) {
             return Err(DoubtCause::Unlogged);
         }
-        // Another core refuses the commands that reach it after the deposition.
+        // Other cores refuse commands that arrive after the deposition. Never deliver such a reply.
         let is_refusal = |reply: &[u8]| {
             [READ_ONLY, IN_DOUBT].iter().any(|text| reply[1..].starts_with(text.as_bytes()))
         };
@@ -259,8 +259,8 @@ impl FrozenClient {
     }
 }
 
-/// Whether the `lost` commands, which may have run on data that is gone, leave no other trace.
-/// They continue the transaction that `open` begins.
+/// Whether the `lost` commands can safely run again, because their first run has left no effect
+/// outside the lost entries. `open` has the earlier commands of the transaction that they continue.
 fn may_run_again(open: &[KeptCommand], lost: &[KeptCommand]) -> bool {
     use ServerCommand::{Auth, Discard, Exec, Hello, Multi, Publish, Quit, Select};
     // The commands run again with the connection's present state, such as its user and protocol.

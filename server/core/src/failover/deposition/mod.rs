@@ -1,11 +1,11 @@
 //! Keeps a deposed leader's own clients, and runs each of their commands exactly once (ADR 113).
 //!
-//! The clients with commands in flight are frozen until the next leader has decided the entries.
+//! A client with commands in flight is frozen until the next leader has decided the old entries.
 //! Each core then releases the replies that depend only on surviving entries, and tells the other
 //! cores which of their clients' writes have survived. A client gets its replies up to its last
-//! such write. Its later commands have changed nothing, so they run again.
+//! surviving write. Its later commands have changed nothing, so they run again.
 //!
-//! This file has the exchange between the cores. `clients` freezes and resumes one client.
+//! This file has the messages between the cores. `clients` freezes and resumes one client.
 
 mod clients;
 pub(crate) mod state;
@@ -27,9 +27,9 @@ use crate::mesh::routing::deposition::{Author, DepositionReport};
 use crate::replica::lead::survival::Survival;
 
 impl Core {
-    /// Call at the end of `epoch`, before the replicas stop serving. Every core takes part, because
-    /// it may have run other cores' commands. `is_drained` says that no command of its own
-    /// clients is in flight.
+    /// Call this at the end of `epoch`, before the replicas stop serving. Every core takes part,
+    /// because it may have run commands for other cores. `is_drained` means that none of this
+    /// core's clients has a command in flight.
     pub(crate) fn begin_deposition(&mut self, epoch: LeaderEpoch, is_drained: bool) {
         self.abandon_deposition(DoubtCause::Overdue);
         self.replication.begin_doubt();
@@ -50,8 +50,8 @@ impl Core {
         }));
     }
 
-    /// Disconnects the clients that cannot be frozen. A follower recovers its own forwarded
-    /// commands. A cluster client needs an error, after which it looks for the new leader.
+    /// Freezes the clients with commands in flight, or disconnects them. Tunnels are closed, since
+    /// their followers recover the commands. Cluster clients get an error, and find the new leader.
     fn freeze_unsettled_clients(&mut self) -> Vec<FrozenClient> {
         let mut unsettled = Vec::new();
         for connection in self.clients.connections.iter_mut() {
@@ -117,8 +117,8 @@ impl Core {
         }
     }
 
-    /// All cores see messages in one order, so a report follows the end of its epoch, and every
-    /// report of authors follows all reports of entries and all released replies.
+    /// All cores see messages in one order. So every report arrives after the end of its epoch, and
+    /// the reports of authors arrive after all reports of entries and all released replies.
     pub(crate) fn on_deposition_report(&mut self, epoch: LeaderEpoch, report: DepositionReport) {
         let Some(deposition) = self.deposition.as_mut().filter(|it| it.epoch == epoch) else {
             return;
@@ -184,7 +184,7 @@ impl Core {
         self.forget_closed_clients();
     }
 
-    /// A closed client counts against `maxclients` until its answers come, which they never will.
+    /// Forgets closed clients, which would count against `maxclients` while awaiting lost answers.
     fn forget_closed_clients(&mut self) {
         if !Fault::FrozenClientsKeepPlaces.is_injected() {
             self.clients.connections.forget_departed();

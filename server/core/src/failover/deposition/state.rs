@@ -14,16 +14,16 @@ use crate::store::gate::Gate;
 pub(crate) struct Deposition {
     pub(super) epoch: LeaderEpoch,
     pub(super) began_ns: u64,
-    /// The replies that waited for entries. `None` once this core has reported its shards.
+    /// The replies that were waiting for entries. `None` once this core has reported its shards.
     pub(super) gate: Option<Gate>,
     pub(super) authors: Authors,
     pub(super) clients: Vec<FrozenClient>,
-    /// By shard: the last entry that has survived.
+    /// The index of the last surviving entry of each shard.
     pub(super) survivors: Vec<u64>,
     /// The operations of this core's clients whose changes have survived.
     pub(super) effective: Vec<Author>,
     pub(super) forgotten_ns: u64,
-    /// Each core sends two.
+    /// The number of reports received. Each core sends one of entries, and then one of authors.
     pub(super) report_count: usize,
 }
 
@@ -31,11 +31,11 @@ pub(super) struct FrozenClient {
     pub(super) conn: ConnId,
     /// No unanswered command has run before this time.
     pub(super) began_ns: u64,
-    /// They have left the connection's query buffer.
+    /// The kept commands, which have been removed from the connection's query buffer.
     pub(super) commands: Vec<KeptCommand>,
-    /// The number of the last command whose reply has left.
+    /// The number of the last command whose reply has been sent.
     pub(super) answered: u64,
-    /// Before the first of `commands`.
+    /// Whether the client was watching keys before the first of `commands`.
     pub(super) was_watching: bool,
 }
 

@@ -1,6 +1,6 @@
-//! Notices that the leader of shard 0 has fallen silent, well before its election timeout ends. A
+//! Detects that the leader of shard 0 has become silent, well before the election timeout. A
 //! machine may vanish without closing its connections, and a write that is sent to it afterwards
-//! would have an unknown outcome. Only the coordinator core hears that leader regularly, so it
+//! would have an unknown outcome. Only the coordinator hears from that leader regularly, so it
 //! tells the other cores.
 
 use base::limits::GROUP_HEARTBEAT_TICKS;
@@ -13,7 +13,7 @@ use crate::mesh::lead::SilentLeader;
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 
-/// A leader is in doubt shortly before it has missed its second heartbeat.
+/// A leader counts as silent one tick before its second heartbeat in a row is due.
 const SILENT_TICKS_MIN: u64 = 2 * GROUP_HEARTBEAT_TICKS as u64 - 1;
 
 impl Replication {
@@ -40,7 +40,7 @@ impl Replication {
             Some(node) if is_silent || takes_rare_path(Point::LeaderDoubted) => {
                 Some(SilentLeader { node, last_heard_ns })
             }
-            // A former leader stays silent until it is heard again.
+            // A former leader counts as silent until a message from it arrives.
             _ => contact.announced.filter(|it| {
                 Some(it.node) != leader && heard_ns(it.node).is_none_or(|ns| ns <= it.last_heard_ns)
             }),

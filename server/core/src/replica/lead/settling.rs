@@ -1,9 +1,9 @@
 //! Brings the shards of a single leader together on a node that can serve them (`docs/adr/0013`).
 //!
 //! [`super::single_leader`] moves each shard to the leader of shard 0. That fails if a shard's
-//! leader cannot reach that node, or if that node has a damaged value. So each of the two gives way
-//! after a while. So do the other cores of a leader when one of its cores hangs. Times are counted
-//! in ticks, so a paused process does not count them.
+//! leader cannot reach that node, or if that node has a damaged value. In either case, the node
+//! that cannot proceed gives up its leadership after a timeout. A leader also resigns when one of
+//! its cores hangs. Timeouts are counted in ticks, which stop while the process is paused.
 
 use base::limits::{GROUP_ELECTION_TICKS, GROUP_HEARTBEAT_TICKS};
 use faults::Fault;
@@ -18,23 +18,23 @@ use crate::replica::leadership::Mode;
 
 const TIMEOUT_TICKS: u64 = GROUP_ELECTION_TICKS as u64;
 
-/// A node gives up its other shards after it has known no leader of shard 0 for this long. An
-/// election of that shard takes one timeout, and a second one may be needed.
+/// A node resigns its other shards once it has known no leader of shard 0 for this long. An
+/// election of that shard takes one timeout, and a second election may be needed.
 const LEADERLESS_TICKS_MAX: u64 = 3 * TIMEOUT_TICKS;
 
-/// A core reports at its first heartbeat after each interval. It counts as hung if its report is
-/// overdue by two election timeouts. The last part is counted in ticks, in which all cores of a
-/// process that was paused report again.
+/// A core reports that it is alive at its first heartbeat after each interval. It counts as hung if
+/// its report is overdue by two election timeouts. The last `HUNG_TICKS_MAX` of that time are
+/// counted in ticks, so that all cores can report again after the process was paused.
 const OVERDUE_TICKS_MIN: u64 = GROUP_HEARTBEAT_TICKS as u64 + 2 * TIMEOUT_TICKS - HUNG_TICKS_MAX;
 const HUNG_TICKS_MAX: u64 = TIMEOUT_TICKS / 2;
 
-/// The time in which a new leader of shard 0 must get all other shards. The node that has a shard's
-/// last entries may need three timeouts to win it. The minimum allows for some slow disk writes.
+/// The time in which a new leader of shard 0 must get all other shards. The node with a shard's
+/// last entries may need three timeouts to be elected. The minimum allows for slow disk writes.
 const TAKEOVER_TICKS_MAX: u64 = 6 * TIMEOUT_TICKS;
 const TAKEOVER_NS_MIN: u64 = 1_500_000_000;
 
-/// If no node can serve yet, for example while all reload a shard, each waits twice as long as
-/// before. A node forgets its failures after this many of its first waits.
+/// If no node can serve yet, for example while all reload a shard, a node doubles its takeover time
+/// after each failure. It forgets its failures after the given multiple of the initial time.
 const TAKEOVER_DOUBLINGS_MAX: u32 = 3;
 const FAILURES_REMEMBERED_TAKEOVERS: u64 = 64;
 
@@ -59,7 +59,7 @@ impl Replication {
             settling.elected_ticks > 0 && settling.elected_ticks >= takeover_ticks_max(context);
         settling.hung_ticks = count(settling.hung_ticks, hung_core.is_some());
         if let Some(core) = hung_core.filter(|_| settling.hung_ticks > HUNG_TICKS_MAX) {
-            // A hand-over would need that core's confirmation that it has stopped serving.
+            // Resign, since a hand-over needs the hung core to confirm that it has stopped serving.
             self.resign_shards(context, 0, &format!("core {core} of this node hangs"));
         } else if settling.leaderless_ticks > LEADERLESS_TICKS_MAX {
             settling.leaderless_ticks = 0;
@@ -69,8 +69,8 @@ impl Replication {
         }
     }
 
-    /// The leader of shard 0 may be alive beyond a broken link. It cannot get these shards while
-    /// their other voters follow this node.
+    /// Resigns all shards except shard 0. The leader of shard 0 may be alive behind a broken link,
+    /// and cannot win these shards while their other voters follow this node.
     fn resign_stray_shards(&mut self, context: &Context) {
         if !Fault::StrayShardsKept.is_injected() {
             let cause =
@@ -91,8 +91,8 @@ impl Replication {
         }
     }
 
-    /// Transfers shard 0 to the next voter that has all its entries, so that each node gets a try.
-    /// The other shards stay until that node has their entries too.
+    /// Transfers shard 0 to the next voter that has all its entries, so that the nodes take turns.
+    /// The other shards move later, once that voter has their entries too.
     fn give_way(&mut self, context: &Context) {
         let (now_ns, ticks_max) = (context.now.mono_ns, takeover_ticks_max(context));
         let settling = &mut self.leadership.settling;
@@ -131,7 +131,7 @@ fn takeover_ticks_max(context: &Context) -> u64 {
     TAKEOVER_TICKS_MAX.max(TAKEOVER_NS_MIN / context.config.group_tick_ns())
 }
 
-/// A core that is busy with a long turn is excused.
+/// Returns a core whose report is overdue. No core counts as hung while the node is in a long turn.
 fn hung_core(context: &Context) -> Option<u16> {
     let age_ns = AUDIENCE_INTERVAL_NS + OVERDUE_TICKS_MIN * context.config.group_tick_ns();
     let core =

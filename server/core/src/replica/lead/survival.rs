@@ -1,5 +1,5 @@
-//! Finds out which of a deposed leader's entries take effect (ADR 113). In each shard they are a
-//! prefix, which ends where a committed entry of a later term or an abort begins.
+//! Determines which entries of a deposed leader take effect (ADR 113). In each shard the surviving
+//! entries are a prefix, which ends at the first entry that is aborted or replaced in a later term.
 
 use replication::ids::ShardId;
 
@@ -9,14 +9,14 @@ use crate::store::Store;
 
 pub(crate) enum Survival {
     Undecided,
-    /// A checkpoint has replaced entries of a shard.
+    /// The survivors cannot be determined, as when a checkpoint has replaced a shard's entries.
     Unknown,
     /// Each shard of this core, with its last entry that has survived.
     Known(Vec<(u16, u64)>),
 }
 
 impl Replication {
-    /// Call before the replicas stop serving.
+    /// Records each shard's term and last proposal. Call before the replicas stop serving.
     pub(crate) fn begin_doubt(&mut self) {
         self.for_each_replica(|_, _, replica| {
             replica.doubt = match replica.state {

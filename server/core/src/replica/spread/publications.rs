@@ -15,14 +15,14 @@ use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::PUBLISHED;
 
-/// Peers acknowledge no message. One counts as delivered once its link has lasted this long.
+/// Messages are not acknowledged. A message counts as delivered if its link stays up this long.
 const IN_FLIGHT_NS_MAX: u64 = 60_000_000_000;
 
 #[derive(Default)]
 pub(super) struct Publications {
     /// Messages from other nodes, still encoded.
     pub received: Vec<Vec<u8>>,
-    /// The links that may have messages in flight, with the peer and the time of the last one.
+    /// The links that may have messages in flight, each with its peer and last send time.
     used_links: BTreeMap<ConnId, (NodeId, u64)>,
     /// Peers that may have missed messages from this core, and have not been notified.
     peers_with_loss: BTreeSet<NodeId>,
@@ -45,7 +45,8 @@ impl Publications {
         !self.peers_with_loss.is_empty()
     }
 
-    /// `peers` tells whether each is responsive. Returns whether publishers must wait for a link.
+    /// Sends a message to `peers`, each of which comes with a flag for whether it is responsive.
+    /// Returns whether publishers must wait, because the link to a responsive peer is full.
     pub(crate) fn broadcast(
         &mut self,
         (context, links): (&Context, &mut Links),
@@ -54,7 +55,7 @@ impl Publications {
     ) -> bool {
         let now_ns = context.now.mono_ns;
         let local_shards = context.local_shards();
-        // Always the same link, so the order holds.
+        // Always use the same link, so that messages arrive in order.
         let shard = ShardId(if local_shards.is_empty() { 0 } else { local_shards.start });
         let has_publications = !message.is_empty();
         message.push(PUBLISHED);

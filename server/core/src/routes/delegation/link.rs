@@ -1,10 +1,9 @@
-//! An operation on one shard follows its client's writes to other shards without a trip (ADR 90).
+//! Orders a single-shard operation after its client's writes to other shards, without a trip
+//! (ADR 90). The scripts of a shared connection can thus run in parallel, and no shard moves.
 //!
-//! Gain: the scripts of shared connections run at their owners, in parallel, and no shard moves.
-//!
-//! The operation joins the next round without any parts. That puts its shard and the earlier ones
-//! into one transaction. The coordinator sends the operation right behind the round, so the owner
-//! runs it in that entry or a later one, as any other delegation.
+//! The operation joins the next round without any parts, which links its shard and the shards of
+//! the earlier writes in one transaction. The coordinator sends the operation directly after the
+//! round. The owner runs it like any other delegation, in the linked entry or a later one.
 
 use replication::ids::Index;
 
@@ -15,20 +14,20 @@ use crate::mesh::routing::delegation::{Delegation, LinkRequest};
 use crate::store::gate::Waiter;
 
 /// A hand-over relies on the client's core staying busy until the transaction is committed, even if
-/// the operation writes nothing. So that core awaits the release.
+/// the operation writes nothing. The client's core therefore waits for the release.
 pub(super) fn send(core: &mut Core, delegation: Box<Delegation>) {
     let request = LinkRequest { delegation, release_id: core.trips.await_release() };
     core.context.outbox.send(COORDINATOR, Message::ForLink(Box::new(request)));
 }
 
-/// Returns an operation whose shards were not linked to its client's core.
+/// Sends an operation back to its client's core, because its shards could not be linked.
 pub(crate) fn decline(context: &mut Context, LinkRequest { delegation, release_id }: LinkRequest) {
     context.outbox.send(delegation.origin, Message::Released { gathering: release_id });
     super::decline(context, delegation);
 }
 
 impl Core {
-    /// At the owner, which has just run the round that has linked the entry with this index.
+    /// Runs the operation at its owner, directly after the round that linked the entry at `index`.
     pub(crate) fn on_linked(&mut self, request: LinkRequest, Index(index): Index) {
         if request.delegation.head.period != self.replication.leadership.epoch() {
             return decline(&mut self.context, request);

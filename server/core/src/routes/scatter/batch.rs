@@ -1,6 +1,6 @@
 //! Finds the operations in a client's pipeline that can be scattered together: split by key and
-//! sent to the owning cores. The batch starts with the operation that is waiting. The later ones
-//! are checked as admission would, but without side effects.
+//! sent to the owning cores. The batch starts with the operation that is waiting. Later operations
+//! must pass the checks of admission, which are made here without side effects.
 
 use base::limits::{COMMANDS_AHEAD_MAX, DEEP_ANSWERS_MAX, SCATTER_BYTES_MAX, SCATTER_PARTS_MAX};
 use engine::args::Args;
@@ -22,22 +22,22 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::store::keys::single_key_position;
 
-/// A writing transaction with more replies of unknown size is not scattered: it may need a
-/// rollback.
+/// A transaction that writes is not scattered if it has more replies of unknown size than this,
+/// because it may need a rollback.
 const UNSIZED_REPLIES_MAX: usize = 64;
 
-/// Sums over the first commands of a batch.
+/// Running totals over the commands of a batch.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Totals {
     pub commands: usize,
-    /// Those that are still in the client's input.
+    /// The commands that are still in the client's input.
     pub input_commands: usize,
     pub parts: usize,
     pub bytes: usize,
     pub writes: bool,
     /// Parts whose reply may have any size.
     pub unsized_replies: usize,
-    /// A command may prove too expensive and force a retry, which only a read-only batch allows.
+    /// Whether a command may prove too expensive and force a retry. Only reads can be retried.
     may_be_large: bool,
 }
 
@@ -45,21 +45,21 @@ pub(crate) struct BatchPlan<'a> {
     connection: &'a Connection,
     pub commands: Vec<(KeyLayout, Args<'a>)>,
     pub totals: Totals,
-    /// The replies of unknown size that the client has room for.
+    /// The number of replies of unknown size that the client has room for.
     pub unsized_max: usize,
     orders_writes: bool,
     may_be_cold: bool,
-    /// Compaction rules may lead a command to further shards.
+    /// Whether time series have compaction rules, through which a command may reach other shards.
     has_links: bool,
-    /// Keys that may wake blocked clients. Those are served only after the batch has run, so later
-    /// operations on these keys must wait. The first `earlier_waking_keys` belong to earlier
-    /// operations.
+    /// Keys that may wake blocked clients. Blocked clients are served only after the batch has run,
+    /// so later operations on these keys cannot join it. The first `earlier_waking_keys` keys
+    /// belong to operations before the current one.
     waking_keys: Vec<&'a [u8]>,
     earlier_waking_keys: usize,
 }
 
 impl<'a> BatchPlan<'a> {
-    /// `None` if the first operation cannot be scattered. `ahead` has the commands of `input`.
+    /// Returns `None` if the first operation cannot be scattered. `ahead` has `input` parsed.
     pub(crate) fn new(
         core: &Core,
         connection: &'a Connection,
@@ -100,7 +100,7 @@ impl<'a> BatchPlan<'a> {
         if plan.totals.writes && plan.totals.unsized_replies > UNSIZED_REPLIES_MAX {
             return None;
         }
-        // Commands on one key are cheaper to forward, unless each must follow the one before it.
+        // Single-key commands are cheaper to forward, unless they must run in order.
         let mut accepted = plan.totals;
         while plan.totals.input_commands < accepted.input_commands + COMMANDS_AHEAD_MAX
             && let Some(is_multi_key) = plan.add_next_operation(context, ahead, input)
@@ -120,7 +120,7 @@ impl<'a> BatchPlan<'a> {
         self.orders_writes && self.totals.writes
     }
 
-    /// Adds the next operation of the input. Returns whether it is more than a command on one key.
+    /// Adds the input's next operation. Returns whether it is a transaction or has several keys.
     fn add_next_operation(
         &mut self,
         context: &Context,
@@ -180,7 +180,7 @@ impl<'a> BatchPlan<'a> {
         totals.parts += key_layout.key_count;
         totals.bytes += bytes_of_words(args);
         if context.config.event_streams.are_on() {
-            // Only the stream's shard would refuse its part.
+            // Only the stream's shard would refuse the command, and the other parts would run.
             if key_layout.key_count > 1 && streams::names_stream(spec, args) {
                 return None;
             }

@@ -1,13 +1,15 @@
-//! Operations that split by key run at all their owners at once (ADR 69).
+//! Splits operations by key, and runs the parts on all owning cores at once (ADR 69).
 //!
-//! Gain: no shard moves. In the model, 16 cores serve 3 times the MGETs and 9 times the MSETs.
+//! No shard has to move. The throughput model predicts that 16 cores thereby serve 3 times as many
+//! MGETs and 9 times as many MSETs.
 //!
 //! This file sends scatters from the clients' core, and merges the owners' replies. Reads go
-//! straight to the owners. Writes, and reads that an owner has refused, join a round. If that fails
-//! too, nothing has happened, and each client's first operation takes a trip instead.
+//! straight to the owners. Writes join a round, as do reads that a busy owner has refused. A
+//! rejected scatter has had no effect, and each client's first operation takes a trip instead.
 //!
-//! - `batch`: the commands of a pipeline that join. [`split`]: parts, and their merged replies.
-//! - `rounds`: at core 0. `parts`: at an owner. `passing`: reads while a round is late.
+//! - `batch` selects the commands of a pipeline. [`split`] splits them, and merges their replies.
+//! - `rounds` runs on core 0, and `parts` on each owner.
+//! - `passing` lets reads run while a round is delayed.
 
 pub(super) mod batch;
 mod parts;
@@ -40,8 +42,8 @@ use crate::mesh::routing::scatter::{PartReplies, Refusal};
 use crate::metrics::counters::Counter;
 use crate::metrics::measure::Timing;
 
-/// Sends this turn's scatters. Writes accumulate while earlier ones wait for a round. Reads do so
-/// only briefly, since the earlier ones may wait for a disk.
+/// Sends this turn's scatters. Writes accumulate while earlier writes wait for a round. Reads
+/// accumulate only briefly, since the earlier reads may be waiting for a disk.
 pub(super) fn send_pending(context: &mut Context, scatters: &mut Scatters, epoch: LeaderEpoch) {
     let (due_ns, sent) = (scatters.wake_ns(), scatters.sent.values());
     let sent_reads = sent.filter(|it| !it.scatter.has_writes).take(READ_SCATTERS_SENT_MAX);
@@ -170,7 +172,7 @@ impl Core {
         }
     }
 
-    /// The entries that these replies show have survived this node's deposition.
+    /// Handles replies that were released after a deposition, because their entries have survived.
     #[cold]
     fn on_part_replies_in_doubt(&mut self, replies: PartReplies) {
         let Entry::Occupied(mut sent) = self.scatters.in_doubt.entry(replies.id) else { return };

@@ -1,9 +1,8 @@
 //! Runs the parts of scatters on the core that owns their keys (ADR 69). A scatter is a batch of
 //! commands split into one part per key. A round is a set of scatters that run as one transaction.
 //!
-//! Invariant: parts run the moment that their message is delivered, or not at all. All cores see
-//! messages in one order, so all owners get it at the same point, which is where the operations
-//! take effect.
+//! Invariant: parts run as soon as their message is delivered, or not at all. All cores see
+//! messages in one order, so the operations take effect at the same point on every owner.
 
 use std::sync::Arc;
 
@@ -29,11 +28,11 @@ use crate::mesh::routing::scatter::Part;
 use crate::mesh::routing::scatter::{PartReplies, Refusal, Round, Scatter};
 use crate::store::gate::Waiter;
 
-/// Parts are of clients that neither track keys nor get pushes, so any connection ID will do.
+/// Scattered clients neither track keys nor receive pushes, so their parts need no connection id.
 const NO_CONN: ConnId = ConnId { index: u32::MAX, generation: 0 };
 
 impl Core {
-    /// Runs a read-only scatter, which has reserved no shard, unless work is queued for its shards.
+    /// Runs a read-only scatter without a reservation, or refuses it if its shards are busy.
     pub(crate) fn on_scatter(&mut self, scatter: &Scatter) {
         let is_admitted = check(self, Operation::Scatter(scatter, (0, 0))).is_ok();
         let is_ready = |shard: &u16| {
@@ -44,7 +43,7 @@ impl Core {
                 false => has_run_all && self.may_pass_scattered(*shard, scatter),
             }
         };
-        // The client's forwarded commands have run at this core's time, which must not go back.
+        // The scatter must not read at an earlier time than its clients' forwarded commands did.
         let is_in_time = !scatter.follows_commands || scatter.unix_ms >= self.context.now.unix_ms;
         let shards = self.local_shards_of(scatter);
         if is_admitted
@@ -68,7 +67,7 @@ impl Core {
     }
 
     pub(crate) fn on_round(&mut self, round: &Round) {
-        // There is one round at a time, so all reservations are for this one, whatever its epoch.
+        // Only one round is open at a time, so all reservations belong to it, whatever its epoch.
         let (local_core, shards) = (self.context.id, self.end_reservations());
         if round.epoch != self.replication.leadership.epoch() {
             // The next leader aborts the other parts.
@@ -116,7 +115,7 @@ impl Core {
         let (lookups_before, began_ns) = (lookups(self), self.context.host.monotonic_ns());
         let turn_ms = std::mem::replace(&mut self.context.now.unix_ms, unix_ms);
         let mut bytes = std::mem::take(&mut self.waiting.forwards.reply_buffer);
-        // Reads at an earlier time must not miss a key that other owners would still show.
+        // The scatter reads at its own time, so refuse it if a key has expired here since then.
         let mut held = shards.iter().filter_map(|shard| self.store.shards.get((*shard).into()));
         let has_expired_key = !scatter.has_writes
             && unix_ms < turn_ms
@@ -158,13 +157,13 @@ impl Core {
         }
     }
 
-    /// The size of the open entry of the part's shard. Any later change increases it.
+    /// Returns the size of the open entry of the part's shard. Any later change increases the size.
     fn pin_effects(&mut self, part: &Part) -> usize {
         let shard = self.store.shards.get_mut(part.key_location.shard.into());
         shard.map_or(0, |shard| shard.effects.pin())
     }
 
-    /// Returns false if the scatter only reads, and is too much work.
+    /// Returns false if a read-only scatter takes too long or its replies are too large.
     fn execute_parts(
         &mut self,
         scatter: &Scatter,

@@ -1,7 +1,8 @@
-//! Lets reads pass while a shard is suspended for a round, which may wait for a paused core.
+//! Lets reads run on a shard that is suspended for a round, since a paused core may delay the
+//! round.
 //!
-//! The round may run at an earlier time than such a read (`Core::suspend_all_reserved`). That shows
-//! only if the read finds its key expired, so such a read waits like a write.
+//! The round may run with an earlier timestamp than such a read (`Core::suspend_all_reserved`).
+//! That is visible only if the read finds its key expired, so a read of an expired key waits.
 
 use base::limits::PASSED_WORK_MAX;
 use engine::args::Args;
@@ -30,7 +31,7 @@ impl Core {
                 .is_some_and(|keys| !keys.is_empty() && keys.iter().all(is_readable))
     }
 
-    /// As [`Core::may_pass`] for another core's client, whose earlier commands may be queued.
+    /// Like [`Core::may_pass`], for another core's client. A read never passes that client's work.
     #[cold]
     pub(crate) fn may_pass_forwarded(
         &mut self,
@@ -77,7 +78,8 @@ impl Core {
         }
     }
 
-    /// Without ordered writes, a queued write's successor may be visible in another shard already.
+    /// Whether a read may overtake the shard's queue. Without ordered writes it may not, since a
+    /// client's later write may be visible in another shard while its earlier write is queued.
     fn may_pass_line(&self, shard: u16) -> bool {
         !self.waiting.has_line(shard) || self.orders_writes()
     }

@@ -34,7 +34,7 @@ pub(crate) fn on_grant(scatters: &mut Scatters, id: u64, grant: &Grant) {
     }
 }
 
-/// Sends the open round once all its claims are answered, and begins the next.
+/// Sends the open round once all its claims are answered, and opens the next round.
 pub(crate) fn drive(core: &mut Core) {
     if let Some(round) = core.scatters.round.take_if(|round| round.pending_claims == 0) {
         send_round(core, round);
@@ -113,8 +113,8 @@ fn has_reserved(core: &Core, open_round: &OpenRound, epoch: LeaderEpoch, shards:
         && shards.iter().all(is_reserved)
 }
 
-/// Takes the delegations of a round from their queue, by the rules of [`select_scatters`]. The
-/// owner checks their admission.
+/// Takes the delegations of a round from their queue, by the rules of [`select_scatters`].
+/// Admission is checked later, by the owner of the shard.
 fn select_links(core: &mut Core, open_round: &OpenRound) -> Vec<LinkRequest> {
     let mut selected = Vec::new();
     for (position, request) in std::mem::take(&mut core.scatters.link_queue).into_iter().enumerate()
@@ -133,8 +133,8 @@ fn select_links(core: &mut Core, open_round: &OpenRound) -> Vec<LinkRequest> {
     selected
 }
 
-/// Takes the scatters of a round from the queue. Rejects those that were refused a shard, or whose
-/// admission may no longer hold.
+/// Takes the scatters of a round from the queue. Rejects a scatter if one of its shards could not
+/// be reserved, or if it no longer passes admission.
 fn select_scatters(core: &mut Core, open_round: &OpenRound) -> Vec<Arc<Scatter>> {
     let bytes_max = ROUND_BYTES_MAX.min(core.context.config.entry.closed_bytes);
     let mut selected = Vec::new();

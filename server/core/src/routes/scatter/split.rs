@@ -13,7 +13,7 @@ use engine::limits::REPLY_BYTES_MAX;
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
 
-/// How a command's reply is made from those of its parts.
+/// The way in which the replies of a command's parts merge into one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Merge {
     /// The command has one key, and is not split.
@@ -21,9 +21,9 @@ pub(crate) enum Merge {
     Array,
     Sum,
     Ok,
-    /// The replies to MULTI and to this many queued commands. It has no parts.
+    /// The replies to MULTI and to this many queued commands. This step has no parts.
     Multi(usize),
-    /// The header of EXEC's reply. Its commands are the next steps.
+    /// The header of EXEC's reply. This many following steps are the transaction's commands.
     Exec(usize),
 }
 
@@ -48,9 +48,9 @@ pub(crate) struct Step {
     /// The start and count of its arguments in the scatter's buffer.
     pub arg_range: (u32, u32),
     pub merge: Merge,
-    /// Its parts, in the clients' order.
+    /// The command's parts, as a range of `ReplyLayout::owners`.
     pub parts: Range<usize>,
-    /// Whether it is timed, and if so, only as a sample.
+    /// `None` if the command is not timed. Otherwise, whether it is timed only as a sample.
     pub timed: Option<bool>,
 }
 

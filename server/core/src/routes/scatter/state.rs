@@ -24,17 +24,17 @@ use crate::mesh::routing::scatter::{Part, PartReplies, Scatter};
 pub(crate) struct Scatters {
     /// The scatters being built: one for read-only batches, one for batches that write.
     pub(crate) builders: [ScatterBuilder; 2],
-    /// The buffers of answered scatters, and one in which parts are grouped.
+    /// Reusable buffers: those of answered scatters, and one for grouping parts by owner.
     pub(super) spare_builders: Vec<ScatterBuilder>,
     pub(super) spare_parts: Vec<Part>,
     pub(crate) sent: BTreeMap<u64, SentScatter>,
-    /// Those of `sent` when this node was deposed, until their outcome is known.
+    /// The scatters that were in `sent` when this node was deposed, until their outcome is known.
     pub(crate) in_doubt: BTreeMap<u64, SentScatter>,
-    /// Those of `sent` that write, and wait for a round.
+    /// The number of scatters in `sent` that write and are waiting for a round.
     pub(crate) queued_writes: usize,
     /// The latest time at which collected reads are sent.
     pub(crate) next_reads_ns: u64,
-    /// The replies of unknown size that all batches await.
+    /// The number of replies of unknown size that all batches together await.
     pub(crate) unsized_replies: usize,
     /// On the coordinator: the scatters and delegations that wait for a round, and the round that
     /// is being prepared.
@@ -87,14 +87,14 @@ impl Scatters {
         }
     }
 
-    /// Lets the sent scatters receive their replies after [`Scatters::drop_clients`].
+    /// Moves the sent scatters to `in_doubt`, so that they outlive [`Scatters::drop_clients`].
     pub(crate) fn keep_in_doubt(&mut self) {
         self.in_doubt = std::mem::take(&mut self.sent);
         let batches = self.in_doubt.values_mut().flat_map(|sent| &mut sent.layout.batches);
         batches.for_each(|batch| batch.unsized_replies = 0);
     }
 
-    /// At the end of a leader epoch, when the clients are frozen or disconnected.
+    /// Forgets all batches at the end of a leader epoch. Their clients are frozen or disconnected.
     pub(crate) fn drop_clients(&mut self) {
         (self.builders, self.queued_writes, self.unsized_replies) = Default::default();
         self.sent.clear();
@@ -112,12 +112,12 @@ pub(crate) struct ReplyLayout {
     pub owners: Vec<u16>,
 }
 
-/// How a client goes on after its batch.
+/// Describes how a client resumes after its batch.
 #[derive(Clone, Copy)]
 pub(crate) struct Resumption {
-    /// Once the batch is in a round, without waiting for its replies.
+    /// Whether the client resumes once the batch is in a round, without waiting for the replies.
     pub is_early: bool,
-    /// A shard of the batch, which stands for its whole transaction (ADR 90).
+    /// One shard of the batch. Its entry represents the batch's whole transaction (ADR 90).
     pub written_shard: Option<u16>,
     /// The number of the batch's last command on its connection.
     pub last_number: u64,
@@ -142,7 +142,7 @@ pub(crate) struct SentScatter {
 pub(crate) struct OpenRound {
     pub id: u64,
     pub epoch: LeaderEpoch,
-    /// The scatters and delegations at the front of their queues whose shards were claimed.
+    /// The numbers of leading scatters and delegations in the queues whose shards were claimed.
     pub claimed_scatters: usize,
     pub claimed_links: usize,
     /// Requests to reserve shards that their owners have not answered yet.
@@ -172,7 +172,7 @@ impl KeyLayout {
 }
 
 impl ScatterBuilder {
-    /// Adds a command to the batch that is pushed next.
+    /// Adds a command to the batch that is being built.
     pub(crate) fn add(
         &mut self,
         shards: &Shards,
@@ -210,7 +210,7 @@ impl ScatterBuilder {
         });
     }
 
-    /// Labels the commands of a forwarded client's batch, which begins at step `first` (ADR 112).
+    /// Labels the commands of a tunnelled client's batch, which begins at step `first` (ADR 112).
     pub(crate) fn label_steps(&mut self, first: usize, client: &Connection) {
         let steps = &self.layout.steps[first..];
         // EXEC comes before its commands among the steps, and after them in the client's input.
@@ -236,7 +236,7 @@ impl ScatterBuilder {
         }
     }
 
-    /// Groups the parts by owner. `spare_parts` is exchanged for their first buffer.
+    /// Groups the parts by owner into `spare_parts`, and leaves the old buffer there for reuse.
     pub(crate) fn finish(self, context: &Context, spare_parts: &mut Vec<Part>) -> SentScatter {
         let ScatterBuilder { mut scatter, mut layout, .. } = self;
         let mut ends = vec![0; context.config.cores + 1];

@@ -1,4 +1,4 @@
-//! Reads what the leader sends through a tunnel: its hello, replies, pushes and its own messages.
+//! Reads what the leader sends through a tunnel: its hello, replies, pushes and control messages.
 
 use base::machine::io::Output;
 use faults::Fault;
@@ -17,7 +17,7 @@ use crate::connection::tunnel::{Tunnel, Upstream};
 use crate::context::Context;
 use crate::replica::Replication;
 
-/// An incomplete reply is passed on once it exceeds this size. Its command cannot be repeated then.
+/// An incomplete reply is passed to the client beyond this size. Its command cannot be resent then.
 const HELD_REPLY_BYTES_MAX: usize = 64 << 10;
 
 impl Tunnels {
@@ -31,7 +31,7 @@ impl Tunnels {
     ) {
         let handshake;
         let mut bytes = bytes;
-        // A former leader is awaited for as long as its replies keep arriving.
+        // Keep waiting for a former leader as long as its replies arrive.
         if let Some(since_ns) =
             connection.tunnel.as_mut().and_then(|it| it.stale_leader_since_ns.as_mut())
         {
@@ -124,7 +124,7 @@ impl Tunnels {
         true
     }
 
-    /// Handles a message of the leader; `None` for invalid output. Returns false to stop reading.
+    /// Handles a control message, or invalid output if `letter` is `None`. Returns false to stop.
     fn on_inner_message(
         &mut self,
         context: &mut Context,
@@ -166,8 +166,8 @@ impl Tunnels {
     }
 }
 
-/// Passes on a piece of a reply, after the earlier ones that were held. False if no command awaits
-/// it: it is then the leader's reason for refusing the connection.
+/// Passes a piece of a reply to the client, after any buffered pieces. Returns false if no command
+/// awaits a reply, in which case the piece is the leader's reason for refusing the connection.
 #[inline]
 fn pass_on_reply(tunnel: &mut Tunnel, piece: &[u8], out: &mut Vec<u8>) -> bool {
     let mut whole;
