@@ -218,7 +218,9 @@ impl Archiver {
             && Catalogue::newest_number(store)? < self.last_conflict
         {
             let name = log_name(number);
-            return Err(format!("the store has {name} but does not list it: check its listings"));
+            return Err(
+                format!("the store has {name} but does not list it: check its listings").into()
+            );
         }
         Ok(())
     }

@@ -98,7 +98,7 @@ impl Bases {
             if !object::create(store, name, bytes)? {
                 let error = format!("object {name} has different content in the store");
                 *self = Bases::default();
-                return Err(error);
+                return Err(error.into());
             }
             upload.base.bytes += bytes.len() as u64;
             upload.unsent = None;

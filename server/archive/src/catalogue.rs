@@ -9,13 +9,12 @@ use engine::replay::cut::CutEffect;
 use faults::Fault;
 use serde::{Deserialize, Serialize};
 
-use crate::Result;
-use crate::failure::Loss;
 use crate::flushes::Flushes;
 use crate::limits::{AGE_STEP_MS_MAX, MARKS_MAX, NEARBY_OBJECTS, NUMBER_MAX};
 use crate::node::Owner;
 use crate::object::fetch_head;
 use crate::store::ObjectStore;
+use crate::{ErrorKind, Result};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Head {
@@ -139,7 +138,7 @@ impl Head {
     pub(crate) fn checked(self, number: u64) -> Result<Head> {
         match self.catalogue.object == number && self.is_valid() {
             true => Ok(self),
-            false => Err(format!("invalid numbers in the header of {}", log_name(number))),
+            false => Err(format!("invalid numbers in the header of {}", log_name(number)).into()),
         }
     }
 
@@ -225,13 +224,11 @@ impl Catalogue {
 
     /// Never falls back to an older catalogue, which would silently lose the latest cuts.
     pub(crate) fn fetch_newest(store: &dyn ObjectStore, number: u64) -> Result<Catalogue> {
-        Head::fetch(store, number).map(|head| head.catalogue).map_err(|error| {
-            match Loss::reported_by(&error) == Some(Loss::Corrupt) {
-                true => {
-                    format!("{error}. It is the newest. Move it away to use the cuts before it")
-                }
-                false => error,
+        Head::fetch(store, number).map(|head| head.catalogue).map_err(|error| match error.kind() {
+            ErrorKind::Corrupt => {
+                error.suffixed(". It is the newest. Move it away to use the cuts before it")
             }
+            _ => error,
         })
     }
 
@@ -296,11 +293,13 @@ impl Catalogue {
             Ordering::Greater => Err(format!(
                 "the archive has {archived} shards, and this node has not completed that split. A \
                  cluster node does so by itself: leave --archive as it is"
-            )),
+            )
+            .into()),
             Ordering::Less => Err(format!(
                 "the archive has {archived} shards, and lacks the split into {own}. Wait if that \
                  has just run. If it ran without this archive, give --archive a new prefix"
-            )),
+            )
+            .into()),
         }
     }
 

@@ -11,7 +11,6 @@ use crc32c::crc32c;
 use engine::replay::cut::CutEffect;
 use faults::Fault;
 
-use crate::Result;
 use crate::backfill::{Answer, Backfill, Peers};
 use crate::base::Bases;
 use crate::catalogue::{Catalogue, End, Head, Position};
@@ -24,6 +23,7 @@ use crate::object::{Kind, Record};
 use crate::split::FIRST_INDEX;
 use crate::store::ObjectStore;
 use crate::tail::Tail;
+use crate::{Error, ErrorKind, Result};
 
 /// The error of a node whose log contradicts the archive.
 pub const OTHER_HISTORY: &str = "the archive has writes that this server lacks, as after a repair, \
@@ -190,7 +190,7 @@ impl Draft {
             }
             self.add_cut_if_covered(input);
         }
-        if self.has_diverged { Err(OTHER_HISTORY.into()) } else { Ok(()) }
+        if self.has_diverged { Err(Error::new(ErrorKind::Diverged, OTHER_HISTORY)) } else { Ok(()) }
     }
 
     fn read_earlier_starts(

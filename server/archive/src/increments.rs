@@ -169,7 +169,7 @@ impl Increment {
         let name = format!("{folder}/entries-{shard}-{}", self.image.index);
         let bytes = object::seal(&name, &(), &self.body);
         if !object::create(store, &name, &bytes)? {
-            return Err(format!("object {name} has different content in the store"));
+            return Err(format!("object {name} has different content in the store").into());
         }
         self.image.parts.push(name);
         self.stored_bytes += bytes.len() as u64;

@@ -7,22 +7,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
-use crate::Result;
 use crate::catalogue::{Base, Catalogue, Image, LOG_PREFIX, log_name, log_number};
-use crate::failure::Loss;
 use crate::limits::{
     LISTING_NAMES_MAX, LISTINGS_PER_ROUND, PROBES_PER_ROUND, REREAD_BYTES_PER_ROUND,
     REREADS_PER_ROUND,
 };
 use crate::object::{check_end, check_whole};
 use crate::store::{Listed, ObjectStore};
+use crate::{Error, Result};
 
 /// The writer's periodic check. Each round works on the newest base, and on an older one in turn.
 #[derive(Default)]
 pub struct Inspection {
     pub is_due: bool,
     /// The first lost object of the last base that was found damaged, for the log.
-    pub last_fault: Option<String>,
+    pub last_fault: Option<Error>,
     /// The number of finished passes over older bases.
     older_passes: usize,
     older: Inspector,
@@ -36,14 +35,14 @@ pub struct Inspection {
 
 #[derive(Clone)]
 struct Fault {
-    description: String,
+    error: Error,
     /// An object that is listed, and whose contents are wrong.
     corrupt: Option<String>,
 }
 
-impl From<String> for Fault {
-    fn from(description: String) -> Fault {
-        Fault { description, corrupt: None }
+impl From<Error> for Fault {
+    fn from(error: Error) -> Fault {
+        Fault { error, corrupt: None }
     }
 }
 
@@ -147,7 +146,7 @@ impl Inspection {
     fn note(&mut self, stored: &Catalogue, base_index: usize, fault: Option<Fault>) {
         let name = &stored.bases[base_index].name;
         if fault.is_some() != stored.damaged.contains(name) {
-            self.last_fault = fault.clone().map(|it| it.description).or(self.last_fault.take());
+            self.last_fault = fault.clone().map(|it| it.error).or(self.last_fault.take());
             self.findings.push((name.clone(), fault));
         }
     }
@@ -203,9 +202,9 @@ impl Rereader {
 }
 
 /// Returns the object's length. The outer error may be transient.
-fn reread(store: &dyn ObjectStore, name: &str) -> Result<std::result::Result<u64, Fault>> {
+fn reread(store: &dyn ObjectStore, name: &str) -> Result<Result<u64, Fault>> {
     let outcome = lasting(check_whole(store, name))?;
-    Ok(outcome.map_err(|description| Fault { description, corrupt: Some(name.into()) }))
+    Ok(outcome.map_err(|error| Fault { error, corrupt: Some(name.into()) }))
 }
 
 impl Inspector {
@@ -330,7 +329,7 @@ fn find_in_page(
         while let Some(name) = wanted.next_if(|name| end.is_none_or(|end| name <= end)) {
             let fault = match page.binary_search_by_key(&&name, |(listed, _)| listed) {
                 Ok(at) => sizes.compare(store, &page[at])?,
-                Err(_) => Some(Loss::Missing.of_object(&name).into()),
+                Err(_) => Some(Error::missing(&name).into()),
             };
             if fault.is_some() {
                 return Ok((count, fault));
@@ -348,14 +347,14 @@ pub fn find_missing(
     store: &dyn ObjectStore,
     catalogue: &Catalogue,
     base_index: usize,
-) -> Result<Option<String>> {
+) -> Result<Option<Error>> {
     let mut pass = match Pass::begin(store, catalogue, base_index)? {
         Ok(pass) => pass,
         Err(fault) => return Ok(Some(fault)),
     };
     while !pass.is_listed() {
         if let Some(fault) = pass.list_next(store, &mut LogSizes::default())? {
-            return Ok(Some(fault.description));
+            return Ok(Some(fault.error));
         }
     }
     Ok(None)
@@ -369,7 +368,7 @@ pub(crate) fn fetch_images(store: &dyn ObjectStore, base: &Base) -> Result<Resul
 /// Moves the error of a missing or corrupt object inside. Any other may be transient.
 pub(crate) fn lasting<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
-        Err(error) if Loss::reported_by(&error).is_none() => Err(error),
+        Err(error) if !error.is_loss() => Err(error),
         result => Ok(result),
     }
 }

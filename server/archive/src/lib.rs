@@ -17,7 +17,7 @@
 //! - [`standby`]: a database that follows an archive, and its promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
 //! - [`online_split`], [`split`]: the same archive with more shards, without or with a restart.
-//! - [`logins`]: the newest users. [`failure`]: the kinds of errors.
+//! - [`logins`]: the newest users. `error`: failures and their kinds.
 
 pub mod archiver;
 pub mod backfill;
@@ -26,8 +26,8 @@ pub mod catalogue;
 mod decided;
 mod draft;
 mod earlier;
+mod error;
 pub mod expiry;
-pub mod failure;
 pub mod flushes;
 mod image;
 mod increments;
@@ -51,5 +51,4 @@ mod tail;
 pub mod undo;
 pub mod values;
 
-/// An error is a sentence for the operator.
-pub type Result<T> = std::result::Result<T, String>;
+pub use error::{Error, ErrorKind, Result};

@@ -6,9 +6,9 @@ use engine::effect::decode::{Change, Decoder};
 use engine::hash::Hasher64;
 use engine::system::{Bytes, Edit, Records, SYSTEM_SHARD, Section};
 
-use crate::Result;
 use crate::object::{Kind, Record};
 use crate::plan::Plan;
+use crate::{Error, Result};
 
 const MALFORMED: &str = "a record is malformed";
 
@@ -65,7 +65,7 @@ impl Logins {
 
     fn read_entry(&mut self, payload: &[u8]) -> Result<()> {
         for effect in Decoder::new(payload) {
-            let effect = effect.map_err(|error| error.to_string())?;
+            let effect = effect.map_err(Error::other)?;
             if let (Change::System(value), Some(section @ (Section::Users | Section::Settings))) =
                 (effect.change, Section::from_number(effect.db))
             {

@@ -4,19 +4,15 @@ use crc32c::{crc32c, crc32c_append};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use crate::Result;
-use crate::failure::Loss;
 use crate::limits::{FRAME_BYTES_MAX, HEAD_BYTES, OBJECT_BYTES};
 use crate::store::ObjectStore;
+use crate::{Error, Result};
 
 pub const MAGIC: &[u8] = b"QUORARC1";
 pub const MAGIC_ENCRYPTED: &[u8] = b"QUORARCE";
 
 /// A frame begins with its plain length, its stored length and a checksum.
 const FRAME_HEAD_BYTES: usize = 12;
-
-/// Substring of every error for a corrupt object.
-pub const DAMAGED: &str = "is corrupt";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -102,12 +98,12 @@ pub(crate) fn fetch_head<H: DeserializeOwned>(store: &dyn ObjectStore, name: &st
 /// Fails unless the object can be read and ends with an empty frame, which a truncated one lacks.
 pub(crate) fn check_end(store: &dyn ObjectStore, name: &str) -> Result<()> {
     let end = store.get_end(name, FRAME_HEAD_BYTES as u64)?;
-    let (offset, bytes) = end.ok_or_else(|| Loss::Missing.of_object(name))?;
+    let (offset, bytes) = end.ok_or_else(|| Error::missing(name))?;
     if bytes.last_chunk::<FRAME_HEAD_BYTES>().is_some_and(|frame| frame.starts_with(&[0; 8])) {
         return Ok(());
     }
     let len = offset + bytes.len() as u64;
-    Err(format!("{}: it is truncated to {len} bytes", Loss::Corrupt.of_object(name)))
+    Err(Error::corrupt(name).suffixed(format!(": it is truncated to {len} bytes")))
 }
 
 /// Reads an object, and checks all its checksums without expanding it. Returns its length.
@@ -139,11 +135,11 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn begin<H: DeserializeOwned>(name: &'a str, bytes: &'a [u8]) -> Result<(H, Reader<'a>)> {
         if bytes.starts_with(MAGIC_ENCRYPTED) {
-            return Err(format!("the object {name} is encrypted: give --encryption-key"));
+            return Err(format!("the object {name} is encrypted: give --encryption-key").into());
         }
         let rest = bytes
             .strip_prefix(MAGIC)
-            .ok_or_else(|| Loss::Corrupt.of_object(name) + ", or of a newer format")?;
+            .ok_or_else(|| Error::corrupt(name).suffixed(", or of a newer format"))?;
         let mut reader = Reader { name, len: bytes.len(), rest, checksum: crc32c(name.as_bytes()) };
         let head = serde_json::from_slice(&reader.section()?);
         Ok((head.map_err(|error| format!("the head of {name} is invalid: {error}"))?, reader))
@@ -192,8 +188,8 @@ impl<'a> Reader<'a> {
         Some(len)
     }
 
-    fn corruption_error(&self) -> String {
-        format!("{} at offset {}", Loss::Corrupt.of_object(self.name), self.len - self.rest.len())
+    fn corruption_error(&self) -> Error {
+        Error::corrupt(self.name).suffixed(format!(" at offset {}", self.len - self.rest.len()))
     }
 }
 

@@ -49,7 +49,7 @@ impl Plan {
         if !matches!(u16::try_from(images.len()), Ok(1..))
             || [cut.indexes.len(), cut.keys.len()].map(Some) != [count; 2]
         {
-            return Err(format!("{} has other shards than its cuts", base.name));
+            return Err(format!("{} has other shards than its cuts", base.name).into());
         }
         Ok(Some(Plan { cut, base, images, splits }))
     }

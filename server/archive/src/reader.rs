@@ -1,7 +1,8 @@
 //! Reads the log objects cut by cut, for the standby, the change feed and the mirror.
 //!
 //! Invariant: an entry is returned only once a cut that covers it is in the store. Each shard's
-//! entries are returned once, in order, and none is skipped without an [`Error::Gap`].
+//! entries are returned once, in order, and none is skipped without an error that is a gap
+//! ([`Error::is_gap`]).
 //!
 //! A cut is a consistent restore point: one log index per shard. A base is a full backup.
 
@@ -12,11 +13,11 @@ use faults::Fault;
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{Base, Catalogue, Cut, End, Head, log_name};
-use crate::failure::Loss;
 use crate::limits::{HEAD_BYTES, IDLE_READS_PER_LISTING, OBJECT_BYTES, READ_AHEAD_BYTES_MAX};
 use crate::object::{self, Kind, Record};
 use crate::split::were_split;
 use crate::store::ObjectStore;
+use crate::{Error, ErrorKind, Result};
 
 /// A position between two cuts. With an index for each shard, a reader can resume from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -26,14 +27,6 @@ pub struct Cursor {
     /// The first log objects that may have the next cut, and later entries.
     pub cut_object: u64,
     pub entry_object: u64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Error {
-    /// Entries are lost, corrupt or expired. Reading can continue only from a later base.
-    Gap(String),
-    /// The call may be repeated.
-    Store(String),
 }
 
 pub struct Entry {
@@ -65,11 +58,7 @@ pub struct Reader {
 
 impl Cursor {
     /// The position after `cut`. Use it with the cut's indexes.
-    pub fn after(
-        store: &dyn ObjectStore,
-        catalogue: &Catalogue,
-        cut: &Cut,
-    ) -> Result<Cursor, Error> {
+    pub fn after(store: &dyn ObjectStore, catalogue: &Catalogue, cut: &Cut) -> Result<Cursor> {
         let base = catalogue.bases.iter().rfind(|base| base.from.number <= cut.point.number);
         let mut objects = base.map_or(0, |base| base.first_object)..cut.point.object;
         while !objects.is_empty() {
@@ -119,11 +108,12 @@ impl Reader {
     }
 
     /// The cut after the cursor, until its entries are read. `None` if it is not stored yet.
-    pub fn next_cut(&mut self, store: &dyn ObjectStore) -> Result<Option<&Cut>, Error> {
+    pub fn next_cut(&mut self, store: &dyn ObjectStore) -> Result<Option<&Cut>> {
         while self.cuts.is_empty() {
             if self.has_gap {
                 let cut = self.cursor.cut;
-                return Err(Error::Gap(format!("the archive has a gap after cut {cut}")));
+                let text = format!("the archive has a gap after cut {cut}");
+                return Err(Error::new(ErrorKind::Gap, text));
             }
             let Some(Head { mut cuts, catalogue }) = self.read_next_head(store)? else { break };
             let ended = catalogue.ranges.last().filter(|range| range.end == End::Gap);
@@ -144,7 +134,7 @@ impl Reader {
 
     /// One object's entries up to the cut that `next_cut` returned. `None` once all are read: the
     /// cursor is then after that cut.
-    pub fn next_entries(&mut self, store: &dyn ObjectStore) -> Result<Option<Vec<Entry>>, Error> {
+    pub fn next_entries(&mut self, store: &dyn ObjectStore) -> Result<Option<Vec<Entry>>> {
         let (Some(cut), number) = (self.cuts.front(), self.next_body) else { return Ok(None) };
         if number > cut.point.object {
             let entry_object = self.first_unread.take().unwrap_or(number);
@@ -178,7 +168,7 @@ impl Reader {
     }
 
     /// The object's entries are read too, unless a full object's worth already waits for its cut.
-    fn read_next_head(&mut self, store: &dyn ObjectStore) -> Result<Option<Head>, Error> {
+    fn read_next_head(&mut self, store: &dyn ObjectStore) -> Result<Option<Head>> {
         let (number, name) = (self.next_head, log_name(self.next_head));
         let cached_bytes: usize = self.cache.values().map(|(bytes, _)| bytes).sum();
         let is_head_only = cached_bytes >= self.read_ahead_bytes.min(OBJECT_BYTES);
@@ -198,7 +188,7 @@ impl Reader {
         &mut self,
         store: &dyn ObjectStore,
         first_bytes: Option<u64>,
-    ) -> Result<Option<Vec<u8>>, Error> {
+    ) -> Result<Option<Vec<u8>>> {
         let name = log_name(self.next_head);
         let bytes = store.get(&name, first_bytes)?;
         if bytes.is_none() && self.idle_reads.is_multiple_of(IDLE_READS_PER_LISTING) {
@@ -212,28 +202,28 @@ impl Reader {
             } else if count < self.next_head {
                 let why = "the archive's newest objects are gone: it was emptied or replaced, or \
                            this is an older copy of it";
-                return Err(Error::Store(why.into()));
+                return Err(why.into());
             }
         }
         self.idle_reads += u64::from(bytes.is_none());
         Ok(bytes)
     }
 
-    fn check_head(&self, number: u64, head: Head) -> Result<Head, Error> {
+    fn check_head(&self, number: u64, head: Head) -> Result<Head> {
         let (name, count) = (log_name(number), self.indexes.len());
         let head = head.checked(number)?;
         let stored_count = head.catalogue.shards.len();
         if head.catalogue.cluster == self.cluster && stored_count > count {
-            return Err(Error::Gap(were_split(count, stored_count)));
+            return Err(Error::new(ErrorKind::Split, were_split(count, stored_count)));
         }
         let has_all_shards = |cut: &Cut| [cut.indexes.len(), cut.keys.len()] == [count; 2];
         if head.catalogue.cluster != self.cluster || !head.cuts.iter().all(has_all_shards) {
-            return Err(Error::Store(format!("the object {name} belongs to other data")));
+            return Err(format!("the object {name} belongs to other data").into());
         }
         Ok(head)
     }
 
-    fn decode(&self, number: u64, bytes: &[u8]) -> Result<(Head, (usize, Unread)), Error> {
+    fn decode(&self, number: u64, bytes: &[u8]) -> Result<(Head, (usize, Unread))> {
         let (name, count) = (log_name(number), self.indexes.len());
         let (head, body) = object::open(&name, bytes)?;
         let head = self.check_head(number, head)?;
@@ -243,7 +233,7 @@ impl Reader {
         while !rest.is_empty() {
             let Record { shard, index, bytes, .. } = Record::take(&mut rest)
                 .filter(|it| it.kind == Kind::Entry && usize::from(it.shard) < count)
-                .ok_or_else(|| format!("a record of {}", Loss::Corrupt.of_object(&name)))?;
+                .ok_or_else(|| Error::corrupt(&name).prefixed("a record of "))?;
             if index > self.indexes[usize::from(shard)] {
                 let effects = body.slice_ref(bytes);
                 unread[usize::from(shard)].push_back(Entry { shard, index, effects });
@@ -261,18 +251,3 @@ impl Reader {
         }
     }
 }
-
-impl From<String> for Error {
-    fn from(text: String) -> Error {
-        if Loss::reported_by(&text).is_some() { Error::Gap(text) } else { Error::Store(text) }
-    }
-}
-
-impl std::fmt::Display for Error {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Error::Gap(text) | Error::Store(text)) = self;
-        f.write_str(text)
-    }
-}
-
-impl std::error::Error for Error {}

@@ -9,11 +9,11 @@ use engine::replay::apply::replay_batch;
 use engine::settings::Settings;
 use engine::shared::SharedBytes;
 
-use crate::Result;
 use crate::object::{self, Kind, Record};
 use crate::online_split::ArchivedSplit;
 use crate::plan::Plan;
 use crate::store::ObjectStore;
+use crate::{Error, Result};
 
 pub struct Replay<'a> {
     plan: &'a Plan,
@@ -55,7 +55,7 @@ impl<'a> Replay<'a> {
         let parts = self.plan.images[usize::from(self.shard)].parts.iter().cloned();
         for name in parts.chain(self.plan.log_objects()) {
             let body = object::body(&name, &store.require(&name)?)?;
-            self.take_shared(&body.into()).map_err(|error| format!("{name}: {error}"))?;
+            self.take_shared(&body.into()).map_err(|error| error.prefixed(format!("{name}: ")))?;
         }
         self.finish_split()
     }
@@ -88,11 +88,9 @@ impl<'a> Replay<'a> {
                     self.indexes[child] = index;
                     entries.push((shard.into(), bytes));
                 }
-                (Kind::Block, Some(loader)) => {
-                    loader.load(bytes).map_err(|error| error.to_string())?
-                }
+                (Kind::Block, Some(loader)) => loader.load(bytes).map_err(Error::other)?,
                 (Kind::Contents, None) if index <= through && !self.shards.holds(shard.into()) => {
-                    let contents = Contents::decode(bytes).map_err(|error| error.to_string())?;
+                    let contents = Contents::decode(bytes).map_err(Error::other)?;
                     let (hasher, limits) = (self.shards.hasher(), self.settings.encoding);
                     let (count, image) = (self.shards.count(), &self.plan.images[shard_id]);
                     // Tables are presized from this value, so bound it by the parts' size.
@@ -121,7 +119,8 @@ impl<'a> Replay<'a> {
                 return Err(format!(
                     "shard {id} has {actual} keys, and the leader had {}",
                     cut.keys[id]
-                ));
+                )
+                .into());
             }
         }
         Ok(shards)
@@ -134,7 +133,7 @@ impl<'a> Replay<'a> {
 
     fn apply(&mut self, entries: &[(usize, &[u8])]) -> Result<()> {
         replay_batch(&mut self.shards, self.settings, entries)
-            .map_err(|(_, error)| error.to_string())
+            .map_err(|(_, error)| Error::other(error))
     }
 
     /// Carries out the splits that precede an entry.
@@ -160,7 +159,7 @@ impl<'a> Replay<'a> {
     fn end_checkpoint(&mut self) -> Result<()> {
         if !self.shards.holds(usize::from(self.shard) * self.indexes.len()) {
             let loader = self.loader.take().ok_or("a shard has no checkpoint")?;
-            self.shards.put(loader.finish(0).map_err(|error| error.to_string())?);
+            self.shards.put(loader.finish(0).map_err(Error::other)?);
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ pub struct Seal {
 impl Seal {
     pub fn fetch(store: &dyn ObjectStore) -> Result<Option<Seal>> {
         let seal = store.get(SEAL, None)?.map(|bytes| serde_json::from_slice(&bytes));
-        seal.transpose().map_err(|error| format!("the object {SEAL} is invalid: {error}"))
+        seal.transpose().map_err(|error| format!("the object {SEAL} is invalid: {error}").into())
     }
 
     /// Returns the seal that the archive has afterwards, which may be another standby's.

@@ -3,11 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::Result;
-use crate::failure::Loss;
-
-/// Substring of every error for a missing object.
-pub const MISSING: &str = "is missing";
+use crate::{Error, Result};
 
 /// An object's name and size.
 pub type Listed = (String, Option<u64>);
@@ -64,7 +60,7 @@ pub trait ObjectStore: Send + Sync {
     }
 
     fn require(&self, name: &str) -> Result<Vec<u8>> {
-        self.get(name, None)?.ok_or_else(|| Loss::Missing.of_object(name))
+        self.get(name, None)?.ok_or_else(|| Error::missing(name))
     }
 }
 

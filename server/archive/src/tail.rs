@@ -109,7 +109,8 @@ impl Tail {
                 let core = view.log.core;
                 return Err(format!(
                     "the log of core {core} is unreadable in segment {segment} at offset {offset}"
-                ));
+                )
+                .into());
             }
         }
         let Some((header, _)) = self.last.filter(|_| found) else { return Ok(Err(u64::MAX)) };
@@ -128,7 +129,7 @@ impl Tail {
             Err(error) => {
                 // The next step must not skip this record.
                 (self.last, self.end) = before;
-                Err(format!("record {} of core {}: {error}", header.lsn.0, view.log.core))
+                Err(format!("record {} of core {}: {error}", header.lsn.0, view.log.core).into())
             }
         }
     }
@@ -299,6 +300,6 @@ mod tests {
         let mut segment = OneSegment::with_records(&[11, 12, 3, 4]);
         segment.0[BLOCK_BYTES + RECORD_BYTES] ^= 1;
         let error = segment.read(12).unwrap_err();
-        assert!(error.contains("unreadable in segment 1"), "{error}");
+        assert!(error.to_string().contains("unreadable in segment 1"), "{error}");
     }
 }

@@ -15,8 +15,8 @@ use engine::replay::apply::apply_effects;
 use engine::settings::Settings;
 use engine::system::{Section, tombstones};
 
-use crate::Result;
 use crate::object::{Kind, Record};
+use crate::{Error, Result};
 
 pub struct Undo {
     shards: Shards,
@@ -77,7 +77,7 @@ impl Undo {
             if (kind, shard) == (Kind::Entry, self.shard) && index > self.index {
                 self.index = index;
                 for effect in Decoder::new(bytes) {
-                    self.on_effect(effect.map_err(|error| error.to_string())?, settings)?;
+                    self.on_effect(effect.map_err(Error::other)?, settings)?;
                 }
             }
         }
@@ -210,6 +210,6 @@ impl Undo {
 
     fn apply(&mut self, effect: Effect<'_>, settings: &Settings) -> Result<()> {
         apply_effects(&mut self.shards, self.shard.into(), settings, &[effect])
-            .map_err(|error| error.to_string())
+            .map_err(Error::other)
     }
 }

@@ -35,7 +35,7 @@ impl ArchiveCheck {
         if settings.is_on() {
             std::thread::Builder::new().name("archive-check".into()).spawn(move || {
                 while let Some(answer) = shared.upgrade() {
-                    let found = has_data(&settings);
+                    let found = has_data(&settings).map_err(String::from);
                     *answer.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(found);
                     answer.1.notify_all();
                     drop(answer);

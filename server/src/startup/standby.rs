@@ -11,7 +11,7 @@ use base::directory::error::StartError;
 use base::directory::{identity, public_id};
 use engine::keyspace::Shards;
 use replication::log::LogIdentity;
-use storage::archive::{NEEDS_KEY, source};
+use storage::archive::source;
 
 /// How long a start waits for the store before it serves without having looked for a seal.
 const SEAL_WAIT: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ pub(super) fn prepare(config: &mut Config) -> Result<(), StartError> {
         }
         // A replaced node must be able to start after the source is gone.
         (Err(_), Some(_)) => Ok(()),
-        (Err(error), None) if error.contains(NEEDS_KEY) => Err(format!(
+        (Err(error), None) if error.kind() == archive::ErrorKind::NoKey => Err(format!(
             "cannot read --standby-of {location}: {error}. Give the standby the primary's \
              --encryption-key"
         )
@@ -96,7 +96,7 @@ pub(crate) fn look_for_seal(
                 config.archive.standby.sealed_archive = seal.map(|_| location);
                 return Ok(());
             }
-            Err(error) => cause = error,
+            Err(error) => cause = error.into(),
         }
     }
     tracing::error!(

@@ -10,7 +10,6 @@ use std::io::Read;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use archive::Result;
 use base::config::archive::UPLOADS_MAX;
 use proxy::{Forwarder, Proxies};
 use roxmltree::ParsingOptions;
@@ -67,7 +66,7 @@ pub struct Url {
 
 impl Url {
     /// The error has `what` in place of the text, which may hold a password.
-    pub fn parse(what: &str, text: &str) -> Result<Url> {
+    pub fn parse(what: &str, text: &str) -> Result<Url, String> {
         let parse = || {
             let uri: Uri = text.trim().parse().ok()?;
             let (is_secure, default_port) = match uri.scheme_str()? {
@@ -197,9 +196,9 @@ pub enum Failure {
     Lasting(String),
 }
 
-pub type Attempt<T> = std::result::Result<T, Failure>;
+pub type Attempt<T> = Result<T, Failure>;
 
-pub fn retry<T>(attempt: impl Fn() -> Attempt<T>) -> Result<T> {
+pub fn retry<T>(attempt: impl Fn() -> Attempt<T>) -> Result<T, String> {
     retry_within(|| Duration::ZERO, attempt)
 }
 
@@ -207,7 +206,7 @@ pub fn retry<T>(attempt: impl Fn() -> Attempt<T>) -> Result<T> {
 pub(crate) fn retry_within<T>(
     time_max: impl Fn() -> Duration,
     attempt: impl Fn() -> Attempt<T>,
-) -> Result<T> {
+) -> Result<T, String> {
     let (began, mut pauses_ms) = (Instant::now(), RETRY_PAUSES_MS.into_iter());
     let late_ms = || {
         let jitter_ms = RandomState::new().hash_one(began) % LATE_PAUSE_MS;
@@ -233,7 +232,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(ca_file: Option<&str>, needs_ca: bool) -> Result<Client> {
+    pub fn new(ca_file: Option<&str>, needs_ca: bool) -> Result<Client, String> {
         https::config(ca_file, needs_ca).map(Client::with_tls).map_err(|error| error.0)
     }
 
@@ -278,7 +277,7 @@ impl Client {
     }
 
     /// Sends a request with retries, and requires status 200.
-    pub fn ask(&self, request: &Request<'_>) -> Result<Reply> {
+    pub fn ask(&self, request: &Request<'_>) -> Result<Reply, String> {
         self.send_with_retries(
             || Ok(request.clone()),
             |reply, _| (reply.status != 200).then(|| reply.refusal("")),
@@ -288,8 +287,8 @@ impl Client {
     /// Returns a key service's reply, even a rejection. Each attempt builds a new request.
     pub(crate) fn ask_service<'a>(
         &self,
-        build_request: impl Fn() -> Result<Request<'a>>,
-    ) -> Result<Reply> {
+        build_request: impl Fn() -> Result<Request<'a>, String>,
+    ) -> Result<Reply, String> {
         self.send_with_retries(build_request, |reply, Url { host, .. }| {
             // 412 comes from a Vault standby that lags.
             let is_busy = matches!(reply.status, 412 | 500 | 502..=504) || reply.is_throttled();
@@ -300,9 +299,9 @@ impl Client {
 
     fn send_with_retries<'a>(
         &self,
-        build_request: impl Fn() -> Result<Request<'a>>,
+        build_request: impl Fn() -> Result<Request<'a>, String>,
         failure: impl Fn(&Reply, &Url) -> Option<Failure>,
-    ) -> Result<Reply> {
+    ) -> Result<Reply, String> {
         let time_max = Cell::new(Duration::ZERO);
         let exchange = |request: &Request<'_>| {
             self.exchange(request, SERVICE_REQUEST_TIMEOUT, DOCUMENT_BYTES_MAX)
@@ -332,7 +331,7 @@ impl Client {
         request: &Request<'_>,
         time_max: Duration,
         bytes_max: u64,
-    ) -> std::result::Result<(Reply, HeaderMap), Error> {
+    ) -> Result<(Reply, HeaderMap), Error> {
         let Request { method, url, .. } = request;
         let head = ureq::http::Request::builder().method(*method).header("host", &url.host);
         let (agent, mut head) = match self.proxies.choose(url).filter(|_| !request.is_local) {

@@ -106,7 +106,8 @@ pub(crate) fn run(work: &mut ValueWork, disk: &mut Disk, hosts: &Hosts, has_fail
             }
         }
         ValueWork::Search(it) => {
-            it.result = find_values(hosts.store(), &it.keys, Hasher64::new([1; 4]))
+            it.result =
+                find_values(hosts.store(), &it.keys, Hasher64::new([1; 4])).map_err(String::from)
         }
     }
     let mut state = disk.values.state();

@@ -141,7 +141,7 @@ fn node_that_is_behind_a_split_is_not_told_to_change_the_prefix() {
     let catalogue = Catalogue { cluster: format!("{:032x}", 7), shards, ..Catalogue::default() };
     let error = |cluster| {
         let owner = archive::node::Owner { cluster, shard_count: 2, copy_id: String::new() };
-        catalogue.check_owner(&owner).unwrap_err()
+        catalogue.check_owner(&owner).unwrap_err().to_string()
     };
     assert!(!error(7).contains("new prefix") && error(8).contains("new prefix"));
 }

@@ -13,9 +13,9 @@ use std::io::Write;
 use std::sync::Arc;
 
 use anyhow::{Error, Result, bail, ensure};
+use archive::ErrorKind;
 use archive::catalogue::{Base, Catalogue, End, Head, Range, log_name};
 use archive::expiry::{Swept, sweep};
-use archive::failure::{decryption_failure, is_key_needed};
 use archive::flushes::Flush;
 use archive::object;
 use archive::plan::{Plan, Target};
@@ -134,7 +134,7 @@ pub fn verify_within(
         errors.extend(objects.into_iter().filter_map(Result::err));
         Ok(())
     })?;
-    let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Latest).map_err(Error::msg);
+    let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Latest).map_err(Error::from);
     let restore = |plan| fetcher.restore_within(&space, &plan, &random_hasher());
     match plan.and_then(|plan| plan.map_or(Ok(Vec::new()), restore)) {
         Ok(shards) => writeln!(
@@ -143,18 +143,25 @@ pub fn verify_within(
             shards.iter().map(|shard| shard.key_count()).sum::<u64>()
         )?,
         Err(error) if space.check_not_full().is_err() => return Err(error),
-        Err(error) => errors.push(format!("the newest cut does not restore: {error}")),
+        Err(error) => {
+            let error = error.downcast().unwrap_or_else(archive::Error::other);
+            errors.push(error.prefixed("the newest cut does not restore: "));
+        }
     }
     print_errors(&errors, is_restorable, out)?;
     Ok(is_restorable && errors.is_empty())
 }
 
 /// A missing encryption key is reported once, and not as corruption.
-fn print_errors(errors: &[String], is_restorable: bool, out: &mut impl Write) -> Result<()> {
+fn print_errors(
+    errors: &[archive::Error],
+    is_restorable: bool,
+    out: &mut impl Write,
+) -> Result<()> {
     let (mut causes, mut is_damaged) = (BTreeSet::new(), false);
     for fault in errors {
-        let cause = decryption_failure(fault);
-        is_damaged |= !is_key_needed(fault);
+        let cause = fault.decryption_failure();
+        is_damaged |= fault.kind() != ErrorKind::WrongKey;
         if cause.is_none_or(|cause| causes.insert(cause)) {
             writeln!(out, "{fault}")?;
         }
@@ -187,15 +194,13 @@ pub fn expire(
             catalogue.object += 1;
             let name = log_name(catalogue.object);
             let head = Head { cuts: Vec::new(), catalogue: catalogue.clone() };
-            if !object::create(&*store, &name, &object::seal(&name, &head, &[]))
-                .map_err(Error::msg)?
-            {
+            if !object::create(&*store, &name, &object::seal(&name, &head, &[]))? {
                 continue;
             }
         }
         writeln!(out, "{count} bases have expired")?;
         loop {
-            match sweep(&*store, &catalogue, time::now_ms()).map_err(Error::msg)? {
+            match sweep(&*store, &catalogue, time::now_ms())? {
                 Swept::Some => continue,
                 Swept::Held => writeln!(out, "their objects stay while a restore reads them")?,
                 Swept::All => {}

@@ -105,7 +105,7 @@ impl Space {
         if needed_bytes(1.0) <= free_bytes {
             return Ok(());
         }
-        let needed_bytes = needed_bytes(compression_ratio(store, plan).map_err(Error::msg)?);
+        let needed_bytes = needed_bytes(compression_ratio(store, plan)?);
         let needed = bytes(needed_bytes);
         let folder = folder.display();
         let free = bytes(free_bytes);

@@ -191,7 +191,7 @@ impl Mirror<'_> {
         let (store, hasher) = (Arc::clone(&self.source.store), random_hasher());
         let _hold = hold(&store, &plan.base);
         let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
-        let restore = || fetcher.restore_with(&plan, &hasher).map_err(|it| format!("{it:#}"));
+        let restore = || fetcher.restore_with(&plan, &hasher);
         let shards = self.source.request(|_| restore()).map_err(make_fatal)?;
         Ok((
             Shadow::new(shards, hasher),

@@ -179,7 +179,7 @@ fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
 
 /// Stops the primary's writes only once the standby has the cut that was its newest at the start.
 /// That proves that the standby reads the archive which the primary writes now.
-fn checked_step(standby: &Status, primary: &Status, newest_cut_s: i64) -> archive::Result<Step> {
+fn checked_step(standby: &Status, primary: &Status, newest_cut_s: i64) -> Result<Step, String> {
     let step = promotion::planned(standby, primary)?;
     if matches!(&step, Step::AtPrimary(role) if role.standby().is_none()) {
         return checked_cancel(standby, primary);
@@ -213,7 +213,7 @@ fn checked_step(standby: &Status, primary: &Status, newest_cut_s: i64) -> archiv
 }
 
 /// Undoes a switch only if each shard of the old primary still has the data of its demotion.
-fn checked_cancel(standby: &Status, primary: &Status) -> archive::Result<Step> {
+fn checked_cancel(standby: &Status, primary: &Status) -> Result<Step, String> {
     let step = promotion::cancel(standby, primary);
     let Some(demoted) = primary.role.standby().filter(|_| step != Step::Done) else {
         return Ok(step);
@@ -283,7 +283,7 @@ impl<'a, W: Write> Promotion<'a, W> {
         })
     }
 
-    fn drive(&mut self, next: impl Fn(&Status, &Status) -> archive::Result<Step>) -> Result<()> {
+    fn drive(&mut self, next: impl Fn(&Status, &Status) -> Result<Step, String>) -> Result<()> {
         let mut since = Instant::now();
         let mut stamps = Vec::new();
         let mut shown = String::new();
@@ -318,7 +318,7 @@ impl<'a, W: Write> Promotion<'a, W> {
 
     fn step(
         &mut self,
-        next: impl Fn(&Status, &Status) -> archive::Result<Step>,
+        next: impl Fn(&Status, &Status) -> Result<Step, String>,
     ) -> Result<(Step, Status)> {
         let primary = self.primary.as_mut().map(Database::status).transpose()?.unwrap_or_default();
         let status = self.standby.status()?;

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context, Error, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use archive::catalogue::{Catalogue, Cut, End};
 use archive::plan::{Plan, Target, cuts_at};
 use archive::standby::role::{Role, TIERING_RECORD};
@@ -293,7 +293,7 @@ fn load(
 
 fn open_cache(directory: &NewDirectory, plan: &Plan) -> Result<Arc<dyn ObjectStore>> {
     let name = plan.base.name.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
-    Ok(Arc::new(Directory::open(&directory.scratch().join(name), true).map_err(Error::msg)?))
+    Ok(Arc::new(Directory::open(&directory.scratch().join(name), true)?))
 }
 
 fn fill_directory(
@@ -374,7 +374,7 @@ fn find_and_print_plan(
     let target = match (options.to, &options.to_mark) {
         (Some(at_ms), _) => {
             writeln!(out, "asked for   {}", time::both(at_ms))?;
-            let cuts = cuts_at(&*fetcher.store, catalogue, at_ms).map_err(Error::msg)?;
+            let cuts = cuts_at(&*fetcher.store, catalogue, at_ms)?;
             if cuts.len() > 1 && resumed.is_none() {
                 writeln!(out, "The leader's clock went back over this time. Choose a moment:")?;
                 for Cut { point, keys, .. } in &cuts {

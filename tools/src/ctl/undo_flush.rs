@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Error, Result, ensure};
+use anyhow::{Context, Result, ensure};
 use archive::catalogue::{Catalogue, End, Head, log_name};
 use archive::flushes::Flush;
 use archive::plan::{Plan, Target};
@@ -87,7 +87,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     out.flush()?;
     let [before, after] = [flush.before, flush.after].map(|number| {
         let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Cut(number));
-        plan.map_err(Error::msg)?.context("the time of this flush is not restorable")
+        plan?.context("the time of this flush is not restorable")
     });
     let (before, after) = (before?, after?);
     space.check_plan(&*fetcher.store, &before, false, options.yes)?;
@@ -210,7 +210,7 @@ fn load(
 /// Entries after a cut (restore point) may be in earlier objects than the cut itself.
 fn first_object_after(fetcher: &Fetcher, Plan { cut, base, .. }: &Plan) -> Result<u64> {
     for number in (base.first_object..cut.point.object).rev() {
-        let stored = Head::fetch(&*fetcher.store, number).map_err(Error::msg)?.catalogue.shards;
+        let stored = Head::fetch(&*fetcher.store, number)?.catalogue.shards;
         if stored.iter().zip(&cut.indexes).all(|(stored, cut)| stored.index <= *cut) {
             return Ok(number + 1);
         }

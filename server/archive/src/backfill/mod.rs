@@ -137,7 +137,7 @@ fn read_part(store: &dyn ObjectStore, name: &str, first: u64) -> Result<Vec<(u64
     let records = std::iter::from_fn(|| Record::take(&mut rest)).skip_while(|it| it.index != first);
     let entries = Vec::from_iter(records.map(|it| (it.index, it.bytes.to_vec())));
     match entries.is_empty() {
-        true => Err(format!("the object {name} lacks entry {first}")),
+        true => Err(format!("the object {name} lacks entry {first}").into()),
         false => Ok(entries),
     }
 }

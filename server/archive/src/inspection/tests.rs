@@ -38,7 +38,7 @@ impl ObjectStore for AgedStore {
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
         self.request_count.fetch_add(1, Relaxed);
         match self.unreadable.lock().unwrap().as_deref() == Some(name) {
-            true => Err(Loss::Missing.of_object(name)),
+            true => Err(Error::missing(name)),
             false if log_number(name).is_some() => Ok(Some(self.log_object(name))),
             false => self.bases.get(name, first_bytes),
         }
@@ -110,7 +110,7 @@ fn rounds_are_bounded_and_find_a_missing_log_object() {
         let mut inspection = Inspection::default();
         assert!(inspect(&mut inspection, &store, &mut catalogue) <= rounds_max);
         assert_eq!(catalogue.damaged, [catalogue.bases[day as usize].name.clone()]);
-        assert_eq!(inspection.last_fault, Some(Loss::Missing.of_object(log_name(lost))));
+        assert_eq!(inspection.last_fault, Some(Error::missing(&log_name(lost))));
     }
 }
 
@@ -142,7 +142,8 @@ fn truncated_part_damages_its_base() {
         catalogue.damaged.clear();
         let mut inspection = Inspection::default();
         inspect(&mut inspection, &store, &mut catalogue);
-        assert!(inspection.last_fault.unwrap().starts_with(&Loss::Corrupt.of_object(&part)));
+        let fault = inspection.last_fault.unwrap();
+        assert_eq!((fault.kind(), fault.object()), (crate::ErrorKind::Corrupt, Some(&*part)));
     }
 }
 

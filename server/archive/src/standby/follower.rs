@@ -22,14 +22,14 @@ use super::role::{Standby, history};
 use super::sightings::Sightings;
 use super::source_role::{SourceRole, source_role};
 use super::split::{awaits_split, followed_count, next_split, skip_to_split};
-use crate::Result;
 use crate::catalogue::{Base, Catalogue, Point};
 use crate::limits::{BATCH_BYTES, OBJECT_BYTES, STEP_CUTS_MAX, STEPS_PER_SEAL_CHECK};
 use crate::plan::{Plan, Target};
-use crate::reader::{Cursor, Error, Reader};
+use crate::reader::{Cursor, Reader};
 use crate::seal::Seal;
-use crate::split::{WERE_SPLIT, counts_differ};
+use crate::split::counts_differ;
 use crate::store::ObjectStore;
+use crate::{Error, ErrorKind, Result};
 
 pub const HAS_OWN_DATA: &str = "--standby-of needs an empty data directory, and this one has keys \
     of its own. Remove the setting, or choose another --dir. After a split of the standby, run \
@@ -98,7 +98,7 @@ pub struct Follower {
     load: Option<Load>,
     lookahead: Option<Lookahead>,
     /// Shards up to this cursor need a later base, for this reason.
-    gap: Option<(Cursor, String)>,
+    gap: Option<(Cursor, Error)>,
     steps: u64,
 }
 
@@ -133,10 +133,10 @@ impl Follower {
                 Err(error) => {
                     let advanced = self.advance(store, &mut lanes, input, &mut output);
                     output.is_caught_up = false;
-                    advanced.and(Err(format!("cannot read the source's newest users: {error}")))
+                    advanced.and(Err(error.prefixed("cannot read the source's newest users: ")))
                 }
             };
-            output.error = store.and_then(advance).err();
+            output.error = store.and_then(advance).err().map(String::from);
         }
         self.expected = stamps(&lanes);
         output.batches = lanes.into_iter().flat_map(|lane| lane.batches).collect();
@@ -202,12 +202,12 @@ impl Follower {
         if let Some(mut load) = self.load.take() {
             let lane = lanes.iter_mut().find(|it| it.shard == load.shard).expect("it was checked");
             let part = store.require(load.parts.front().ok_or("an image has no parts")?);
-            let part = match part.map_err(Error::from) {
-                Err(Error::Store(error)) if lane.open_batch.is_empty() => {
+            let part = match part {
+                Err(error) if !error.is_gap() && lane.open_batch.is_empty() => {
                     self.load = Some(load);
                     return Err(error);
                 }
-                other => other.map_err(|error| error.to_string())?,
+                other => other?,
             };
             load.load_part(lane, part, input)?;
             output.loaded = load.parts.is_empty().then_some(load.shard);
@@ -216,10 +216,10 @@ impl Follower {
         }
         let Some(mut reader) = self.reader.take() else { return Ok(()) };
         match self.read(store, &mut reader, lanes, input, output)? {
-            Some(Error::Gap(why)) => {
-                (self.gap, output.has_more) = (Some((reader.cursor(), why)), true)
+            Some(error) if error.is_gap() => {
+                (self.gap, output.has_more) = (Some((reader.cursor(), error)), true)
             }
-            Some(Error::Store(error)) => {
+            Some(error) => {
                 self.reader = Some(reader);
                 return Err(error);
             }
@@ -357,7 +357,7 @@ impl Follower {
                     output.is_caught_up = is_in_gap && !is_any_loading;
                     // The next step reads again, since a missing object may come back.
                     let gap = self.gap.take();
-                    return Err(gap.map_or(NO_BASE.into(), |(_, why)| with_remedy(&why)));
+                    return Err(gap.map_or(NO_BASE.into(), |(_, gap)| with_remedy(gap)));
                 }
             }
             return Ok(());
@@ -491,7 +491,7 @@ impl Follower {
             };
             let longest = entries.iter().map(|entry| entry.effects.len()).max().unwrap_or(0);
             if longest + BATCH_BYTES > input.entry.bytes_max() {
-                return Ok(Some(Error::Gap(too_long(longest))));
+                return Ok(Some(Error::new(ErrorKind::Gap, too_long(longest))));
             }
             for entry in entries {
                 let at = lanes.partition_point(|lane| lane.shard < entry.shard);
@@ -519,7 +519,7 @@ fn fetch_source(store: &dyn ObjectStore, input: &Input) -> Result<(Catalogue, u6
         // The source has split. Its earlier cuts can still be applied, and promoted.
         id if count > local_count && is_followed(id) => Ok((catalogue, id)),
         id if next_split(&catalogue, input).is_some() => Ok((catalogue, id)),
-        _ if count != local_count => Err(counts_differ(count, local_count)),
+        _ if count != local_count => Err(counts_differ(count, local_count).into()),
         history => Ok((catalogue, history)),
     }
 }
@@ -556,10 +556,10 @@ fn cursor_order(cursor: Cursor) -> (u64, u64) {
     (cursor.cut, cursor.cut_object)
 }
 
-fn with_remedy(gap: &str) -> String {
-    match gap.starts_with(WERE_SPLIT) {
-        true => format!("at the source {gap}. {SPLIT_ALIKE}"),
-        false => format!("{gap}: {NO_BASE}"),
+fn with_remedy(gap: Error) -> Error {
+    match gap.kind() {
+        ErrorKind::Split => gap.prefixed("at the source ").suffixed(format!(". {SPLIT_ALIKE}")),
+        _ => gap.suffixed(format!(": {NO_BASE}")),
     }
 }
 

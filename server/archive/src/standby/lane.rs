@@ -83,7 +83,7 @@ impl Batch {
         let progress = Progress { stage: Stage::Image, stamp, token: None, ..self.progress };
         reset.set_upstream(&progress.encode());
         relay(shards, shard_id, settings, &reset.payload()).expect("a flush fits any data");
-        Err(error)
+        Err(error.into())
     }
 }
 
@@ -188,7 +188,9 @@ impl Lane {
                 {
                     progress.token = None;
                 }
-                (Change::System(_), None) => return Err(format!("unknown record. {UPGRADE}")),
+                (Change::System(_), None) => {
+                    return Err(format!("unknown record. {UPGRADE}").into());
+                }
                 (Change::System(_), Some(section)) if !is_copied(section, effect.key) => {}
                 (Change::System(_), Some(section))
                     if is_login(section, effect.key) && (1..=self.logins_cut).contains(&cut) => {}

@@ -12,12 +12,11 @@ use super::follower::Input;
 use super::lane::{COPIED_SECTIONS, Lane};
 use super::progress::{Progress, Stage};
 use super::role::{PASSWORD_RECORD, TIERING_RECORD};
-use crate::Result;
-use crate::failure::Loss;
 use crate::limits::BATCH_BYTES;
 use crate::object::{self, Kind, Record};
 use crate::plan::Plan;
 use crate::reader::Cursor;
+use crate::{Error, Result};
 
 pub(super) struct Load {
     pub shard: u16,
@@ -53,7 +52,7 @@ impl Load {
         input: &Input,
     ) -> Result<()> {
         let name = self.parts.pop_front().unwrap_or_default();
-        let damage = || Loss::Corrupt.of_object(&name) + ", or of a newer format";
+        let damage = || Error::corrupt(&name).suffixed(", or of a newer format");
         let body = object::body(&name, &bytes)?;
         drop(bytes);
         let mut rest = &body[..];

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::progress::Progress;
 use super::role::{Mode, Role, Source, Standby, Switch, Token};
-use crate::Result;
 use crate::seal::Seal;
 use crate::split::WERE_SPLIT;
 
@@ -130,7 +129,7 @@ impl Status {
 }
 
 /// The standby catches up, the primary is demoted, and the standby receives its token.
-pub fn planned(candidate: &Status, primary: &Status) -> Result<Step> {
+pub fn planned(candidate: &Status, primary: &Status) -> Result<Step, String> {
     let Some(standby) = candidate.role.standby() else {
         let token = primary.role.standby().and_then(|it| it.handover);
         let is_done = candidate.role.mode == Mode::Primary
@@ -206,7 +205,7 @@ pub fn cancel(candidate: &Status, primary: &Status) -> Step {
 }
 
 /// The standby catches up, stops all shards at one cut, and seals the source there.
-pub fn forced(candidate: &Status, force: Force) -> Result<Step> {
+pub fn forced(candidate: &Status, force: Force) -> Result<Step, String> {
     let standby = match &candidate.role.mode {
         _ if candidate.is_sealed => return Err(ARCHIVE_SEALED.into()),
         Mode::Primary => return Ok(Step::Done),

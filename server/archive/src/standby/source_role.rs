@@ -9,12 +9,11 @@ use engine::system::{SYSTEM_SHARD, Section};
 
 use super::progress::Progress;
 use super::role::{RECORD, Role, Token};
-use crate::Result;
 use crate::catalogue::{Base, Catalogue, log_name};
-use crate::failure::Loss;
 use crate::limits::ROLE_OBJECTS_MAX;
 use crate::object::{self, Kind, Record};
 use crate::store::ObjectStore;
+use crate::{Error, Result};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SourceRole {
@@ -71,7 +70,7 @@ fn judge_base(store: &dyn ObjectStore, base: &Base) -> Result<SourceRole> {
         let records = std::iter::from_fn(|| Record::take(&mut body));
         for block in records.filter(|it| it.kind == Kind::Block) {
             let read = values.read(block.bytes, |_, _| {});
-            read.ok_or_else(|| Loss::Corrupt.of_object(name))?;
+            read.ok_or_else(|| Error::corrupt(name))?;
             if values.system.revision() > 0 {
                 break 'parts;
             }

@@ -15,8 +15,6 @@ use replication::checkpoint::catalogue::parse_name;
 use replication::checkpoint::{CheckpointReader, CheckpointSource};
 use replication::cipher::Keyring;
 
-use crate::Result;
-
 #[derive(Default)]
 pub struct Collector {
     /// The files of each checkpoint, by its name and stamp.
@@ -29,10 +27,10 @@ impl Collector {
     pub fn collect<S: CheckpointSource>(
         &mut self,
         (store, keyring): (&ValueStore, &Keyring),
-        list: impl Fn() -> Result<Vec<(String, u64)>>,
-        open: impl Fn(&str) -> Result<S>,
-        sync: impl FnOnce() -> Result<()>,
-    ) -> Result<()> {
+        list: impl Fn() -> Result<Vec<(String, u64)>, String>,
+        open: impl Fn(&str) -> Result<S, String>,
+        sync: impl FnOnce() -> Result<(), String>,
+    ) -> Result<(), String> {
         let presence = store.find_missing();
         let (mut unneeded, names) = (store.unheld_files(), list()?);
         self.known.retain(|(known, _), _| names.iter().any(|(name, _)| name == known));
@@ -64,7 +62,7 @@ impl Collector {
         name: &str,
         file: impl CheckpointSource,
         keyring: &Keyring,
-    ) -> Result<&BTreeSet<u64>> {
+    ) -> Result<&BTreeSet<u64>, String> {
         let mut reader = CheckpointReader::open(file, keyring).map_err(|it| it.to_string())?;
         let key = (name.to_owned(), reader.summary().identity.stamp);
         let mut files = BTreeSet::new();

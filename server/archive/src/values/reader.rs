@@ -6,8 +6,6 @@ use engine::checkpoint::references::Resolver;
 use engine::tier::ValueStore;
 use replication::checkpoint::{CheckpointReader, CheckpointSource, Summary};
 
-use crate::Result;
-
 pub struct ResolvingReader<S> {
     reader: CheckpointReader<S>,
     /// `None` for a checkpoint without references.
@@ -21,7 +19,7 @@ impl<S: CheckpointSource> ResolvingReader<S> {
     pub fn new(
         reader: CheckpointReader<S>,
         store: Option<&Arc<ValueStore>>,
-    ) -> Result<ResolvingReader<S>> {
+    ) -> Result<ResolvingReader<S>, String> {
         let summary = reader.summary();
         let store = summary
             .has_references()
@@ -36,7 +34,7 @@ impl<S: CheckpointSource> ResolvingReader<S> {
         self.reader.summary()
     }
 
-    pub fn next_block(&mut self) -> Result<Option<&[u8]>> {
+    pub fn next_block(&mut self) -> Result<Option<&[u8]>, String> {
         let Some(resolver) = &mut self.resolver else {
             return self.reader.next_payload().map_err(|it| it.to_string());
         };

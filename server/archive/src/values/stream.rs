@@ -4,7 +4,6 @@
 use replication::checkpoint::file::{Encoder, PAGE_BYTES};
 
 use super::reader::ResolvingReader;
-use crate::Result;
 use crate::node::OpenCheckpoint;
 
 /// The size that all chunks before the last one carry.
@@ -17,7 +16,7 @@ pub struct Stream {
     buffer: Vec<u8>,
     offset: u64,
     /// The file's size, or the error that has ended it.
-    end: Option<Result<u64>>,
+    end: Option<Result<u64, String>>,
 }
 
 impl Stream {
@@ -38,7 +37,7 @@ impl Stream {
     }
 
     /// Returns the file's size, and its bytes at `offset`. Earlier bytes are dropped.
-    pub fn read(&mut self, offset: u64, bytes_max: usize) -> Result<(u64, Vec<u8>)> {
+    pub fn read(&mut self, offset: u64, bytes_max: usize) -> Result<(u64, Vec<u8>), String> {
         loop {
             let skipped = offset
                 .checked_sub(self.offset)

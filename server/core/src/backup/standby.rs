@@ -241,7 +241,7 @@ pub(crate) fn on_large_batch_applied(
 }
 
 fn record_result(core: &mut Core, shard: u16, result: archive::Result<()>) {
-    if let Err(cause) = result {
+    if let Err(cause) = result.map_err(String::from) {
         tracing::error!(shard, cause, "standby shard differs from its source; loading it again");
         core.standby.report.iter_mut().for_each(|report| report.mismatches += 1);
     }

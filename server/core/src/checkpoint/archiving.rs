@@ -17,6 +17,7 @@ use archive::limits::{
 use archive::node::{CoreView, Owner, Policy, Share, StepInput};
 use archive::split::{FIRST_INDEX, is_split, parent_for};
 use archive::spread::WaitingCuts;
+use archive::{Error, ErrorKind};
 use base::config::archive::{S3Settings, duration_text};
 use base::directory::orders::{ArchiveStep, StorageOperation};
 use base::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
@@ -191,7 +192,7 @@ impl Archiving {
 
     /// Whether this node's log contradicts the archive. Only a leader compares them.
     pub(crate) fn has_diverged(&self) -> bool {
-        self.figures.error.as_deref() == Some(OTHER_HISTORY)
+        self.figures.has_diverged
     }
 
     /// A leader reports that its log contradicts the archive.
@@ -532,10 +533,10 @@ impl Archiving {
     }
 
     fn record_step_result(&mut self, step: &ArchiveStep) {
-        let error = step
-            .result
-            .clone()
-            .err()
+        let failure = step.result.clone().err();
+        self.figures.has_diverged = failure.as_ref().map(Error::kind) == Some(ErrorKind::Diverged);
+        let error = failure
+            .map(String::from)
             .or(self.is_writer_missing(step).then(|| NO_WRITER_ERROR.into()));
         let error =
             error.or((self.empty_steps > ARCHIVE_WATCH_STEPS).then(|| NOT_SHARED_ERROR.into()));
@@ -550,7 +551,8 @@ impl Archiving {
             tracing::warn!("starting a new archive at {}", step.settings.location);
         }
         if let Some(base) = new.damaged.iter().find(|it| !stats.catalogue.damaged.contains(it)) {
-            let (cause, is_replaced) = (&step.archiver.inspection.last_fault, !new.is_whole());
+            let cause = step.archiver.inspection.last_fault.clone().map(String::from);
+            let is_replaced = !new.is_whole();
             tracing::error!(
                 base,
                 cause,

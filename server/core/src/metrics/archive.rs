@@ -18,6 +18,8 @@ pub struct ArchiveStats {
     pub rehearsed: Option<(i64, Result<(), String>)>,
     /// The error of the last archiving step.
     pub error: Option<String>,
+    /// That error says that the archive has writes which this node lacks.
+    pub has_diverged: bool,
     pub errors: u64,
     /// Why the last cut (a restorable point across all shards) was skipped.
     pub obstacle: Option<&'static str>,

@@ -12,9 +12,9 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use archive::Result;
 use archive::catalogue::{LOG_PREFIX, log_name, log_number};
 use archive::store::{Listed, ObjectStore};
+use archive::{Error, Result};
 
 /// Holds temporary files. Only `open` creates it, so writes fail if the volume is unmounted.
 const DRAFTS: &str = "drafts";
@@ -40,7 +40,7 @@ pub struct Directory(PathBuf);
 pub fn check_mounted(location: &str, data_directory: &Path) -> Result<()> {
     let has = |folder: &&str| Path::new(location).join(folder).exists();
     match is_known(location, data_directory) && !FOLDERS.iter().chain([&DRAFTS]).any(has) {
-        true => Err(format!("the archive at {location} has disappeared. {MOUNT_HINT}")),
+        true => Err(format!("the archive at {location} has disappeared. {MOUNT_HINT}").into()),
         false => Ok(()),
     }
 }
@@ -144,7 +144,7 @@ impl Directory {
     /// Validates the name, which may come from an untrusted manifest.
     fn path(&self, name: &str) -> Result<PathBuf> {
         match name.split('/').any(|part| matches!(part, "" | "..")) {
-            true => Err(format!("invalid object name {name:?}")),
+            true => Err(format!("invalid object name {name:?}").into()),
             false => Ok(self.0.join(name)),
         }
     }
@@ -160,7 +160,7 @@ impl ObjectStore for Directory {
         linked.map_err(failure("write", &path)).map_err(|error| {
             match self.0.join(DRAFTS).exists() {
                 true => error,
-                false => format!("{error}. {MOUNT_HINT}"),
+                false => error.suffixed(format!(". {MOUNT_HINT}")),
             }
         })
     }
@@ -259,6 +259,6 @@ fn ignore_error<T>(expected: ErrorKind, result: io::Result<T>) -> io::Result<Opt
     }
 }
 
-fn failure(action: &str, path: &Path) -> impl FnOnce(io::Error) -> String {
-    move |error| format!("cannot {action} {}: {error}", path.display())
+fn failure(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |error| format!("cannot {action} {}: {error}", path.display()).into()
 }

@@ -9,9 +9,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use archive::Result;
-use archive::failure::{Loss, undecryptable};
 use archive::store::{Listed, ObjectStore};
+use archive::{Error, ErrorKind, Result};
 use replication::cipher::chunks::{self, PLAIN_BYTES, STORED_BYTES};
 use replication::cipher::{Cipher, CipherError, DataKey, KeyId, Keyring, LABEL_BYTES, Label};
 use runtime::secrets::random_bytes;
@@ -84,7 +83,8 @@ impl ArchiveKeys {
         let prepare = || {
             let by_key = self.names_by_key()?;
             let wrap = |id: &KeyId| {
-                self.wrap(*id).map_err(|error| format!("the archive's data key {id}: {error}"))
+                self.wrap(*id)
+                    .map_err(|error| error.prefixed(format!("the archive's data key {id}: ")))
             };
             let wrapped = by_key.keys().map(wrap).collect::<Result<Vec<_>>>()?;
             for ((id, names), wrapped) in by_key.into_iter().zip(wrapped) {
@@ -96,10 +96,12 @@ impl ArchiveKeys {
         if let Err(error) = prepare() {
             // A leftover object is only a redundant copy of its key.
             new.iter().for_each(|name| drop(self.store.delete(name)));
-            return Err(format!("{error}. Nothing was changed"));
+            return Err(error.suffixed(". Nothing was changed"));
         }
         old.iter().try_for_each(|name| self.store.delete(name)).map_err(|error| {
-            format!("the new key opens everything, but old wrappings remain: {error}. Repeat this")
+            error
+                .prefixed("the new key opens everything, but old wrappings remain: ")
+                .suffixed(". Repeat this")
         })
     }
 
@@ -150,7 +152,7 @@ impl ArchiveKeys {
     fn wrap(&self, id: KeyId) -> Result<Wrapped> {
         let node_keys = self.node_keys.as_ref().map_or(Vec::new(), |(keyring, _)| keyring.keys());
         let cached = node_keys.into_iter().chain(self.fetched.keys()).find(|key| key.id == id);
-        self.wrapper.wrap(&cached.map_or_else(|| self.fetch(id), Ok)?)
+        Ok(self.wrapper.wrap(&cached.map_or_else(|| self.fetch(id), Ok)?)?)
     }
 
     fn names_by_key(&self) -> Result<BTreeMap<KeyId, Vec<String>>> {
@@ -191,18 +193,18 @@ impl ArchiveKeys {
         if cipher_from(&self.fetched).is_err() {
             self.fetched.add(self.fetch(label.key)?);
         }
-        cipher_from(&self.fetched).map_err(|error| error.to_string())
+        cipher_from(&self.fetched).map_err(Error::other)
     }
 
     /// A rewrap may remove an object between the listing and the read, so it lists twice.
     fn fetch(&self, id: KeyId) -> Result<DataKey> {
-        let mut error =
-            format!("{}: there is no object below {KEYS}{id}/", Loss::Missing.of_data_key(id));
+        let text = format!("Its data key {id} is missing: there is no object below {KEYS}{id}/");
+        let mut error = Error::new(ErrorKind::Missing, text);
         for _ in 0..2 {
             for name in self.list_key_objects(id)? {
                 match fetch_wrapped(&*self.store, &name).and_then(|it| self.wrapper.unwrap(&it)) {
                     Ok((key, _)) if key.id == id => return Ok(key),
-                    Ok(_) => error = format!("{name} holds another data key"),
+                    Ok(_) => error = format!("{name} holds another data key").into(),
                     Err(cause) => error = cause,
                 }
             }
@@ -244,12 +246,13 @@ impl EncryptedStore {
                 "the object {name} is not encrypted. With --encryption-key, --archive needs a \
                  prefix without plain objects. A cluster changes to a new prefix once all its \
                  voters name it"
-            ));
+            )
+            .into());
         }
         let head = stored.strip_prefix(archive::object::MAGIC_ENCRYPTED).and_then(Label::split);
         let (label, rest) = head.ok_or_else(|| damage(name, 0, CipherError::Changed))?;
         let cipher = self.keys.cipher_for_read(label, name);
-        let cipher = cipher.map_err(|error| undecryptable(format!("the object {name}"), error))?;
+        let cipher = cipher.map_err(|error| Error::undecryptable(name, error))?;
         self.keys.used().insert(label.key);
         Ok((cipher, rest))
     }
@@ -295,7 +298,7 @@ impl ObjectStore for EncryptedStore {
             0 => self.open(name, &end)?.0,
             _ => {
                 let head = self.store.get(name, Some(HEAD_BYTES as u64))?;
-                self.open(name, &head.ok_or_else(|| Loss::Missing.of_object(name))?)?.0
+                self.open(name, &head.ok_or_else(|| Error::missing(name))?)?.0
             }
         };
         let first = offset.saturating_sub(HEAD_BYTES as u64).div_ceil(STORED_BYTES as u64);
@@ -344,13 +347,14 @@ fn chunk_offset(chunk: u64) -> u64 {
     HEAD_BYTES as u64 + chunk * STORED_BYTES as u64
 }
 
-fn damage(name: &str, offset: u64, error: CipherError) -> String {
-    format!("{} at offset {offset}: {error}", Loss::Corrupt.of_object(name))
+fn damage(name: &str, offset: u64, error: CipherError) -> Error {
+    Error::corrupt(name).suffixed(format!(" at offset {offset}: {error}"))
 }
 
 fn fetch_wrapped(store: &dyn ObjectStore, name: &str) -> Result<Wrapped> {
     let bytes = store.get(name, Some(KEY_OBJECT_BYTES_MAX))?.unwrap_or_default();
-    serde_json::from_slice(&bytes).map_err(|_| Loss::Corrupt.of_data_key(name))
+    serde_json::from_slice(&bytes)
+        .map_err(|_| Error::new(ErrorKind::Corrupt, format!("Its data key {name} is corrupt")))
 }
 
 /// The object name identifies the key-encrypting key, so a listing shows it.

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use archive::Result;
 use archive::node::{NodeFiles, OpenCheckpoint, newest_checkpoint};
+use archive::{Error, Result};
 use replication::checkpoint::catalogue::file_name;
 use replication::ids::{Index, ShardId};
 use replication::log::limits::BLOCK_BYTES;
@@ -42,14 +42,14 @@ impl Files {
 
 impl NodeFiles for Files {
     fn segments(&mut self, core: u16) -> Result<Vec<(u64, u64)>> {
-        let files = list_segments(&self.core_directory(core)).map_err(|error| error.to_string())?;
+        let files = list_segments(&self.core_directory(core)).map_err(Error::other)?;
         Ok(files.iter().map(|file| (file.number, file.size_bytes)).collect())
     }
 
     fn read_log(&mut self, core: u16, segment: u64, offset: u64, into: &mut [u8]) -> Result<()> {
         let path = segment_path(&self.core_directory(core), segment);
         self.read_directly(&path, offset, into)
-            .map_err(|error| format!("cannot read {}: {error}", path.display()))
+            .map_err(|error| format!("cannot read {}: {error}", path.display()).into())
     }
 
     fn open_checkpoint(
@@ -58,11 +58,11 @@ impl NodeFiles for Files {
         min_index: Index,
     ) -> Result<Option<(Index, OpenCheckpoint)>> {
         let folder = self.directory.join(DIRECTORY);
-        let files = list_files(&folder).map_err(|error| error.to_string())?;
+        let files = list_files(&folder).map_err(Error::other)?;
         let Some((index, name)) = newest_checkpoint(files, shard, min_index) else {
             return Ok(None);
         };
-        let file = FileSource::open(&folder.join(name)).map_err(|error| error.to_string())?;
+        let file = FileSource::open(&folder.join(name)).map_err(Error::other)?;
         Ok(Some((index, Box::new(file.without_read_ahead()))))
     }
 

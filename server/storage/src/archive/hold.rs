@@ -30,7 +30,7 @@ impl Hold {
         let hold = Hold(Some((sender, renewer)));
         match Catalogue::fetch(&**store)?.is_some_and(|newest| newest.bases.contains(base)) {
             true => Ok(hold),
-            false => Err(format!("{} has just expired", base.name)),
+            false => Err(format!("{} has just expired", base.name).into()),
         }
     }
 }

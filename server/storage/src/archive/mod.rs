@@ -19,9 +19,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::sync::Arc;
 
-use archive::Result;
 use archive::catalogue::Catalogue;
 use archive::store::ObjectStore;
+use archive::{Error, ErrorKind, Result};
 use base::config::archive::Archive;
 use base::config::encryption::Encryption;
 pub use directory::{Directory, check_mounted};
@@ -68,7 +68,7 @@ pub(super) fn rewrap(
         let newest = Catalogue::fetch(&*keys.around(store))?;
         newest.map_or(Ok(()), |newest| newest.check_owner(&owner)).map(|()| keys)
     };
-    open_keys().map_err(|error: String| format!("{error}. Nothing was changed"))?.rewrap(commit)
+    open_keys().map_err(|error: Error| error.suffixed(". Nothing was changed"))?.rewrap(commit)
 }
 
 /// Validates the settings without contacting the store.
@@ -86,14 +86,12 @@ pub fn newest_catalogue(settings: &Archive, encryption: &Encryption) -> Result<C
     Catalogue::fetch(&*open_readable(settings, encryption)?)?.ok_or("it is empty here".into())
 }
 
-/// Begins the error for an encrypted archive without a configured key.
-pub const NEEDS_KEY: &str = "it needs the key";
-
 /// Decrypts the archive if it is encrypted.
 fn open_readable(settings: &Archive, encryption: &Encryption) -> Result<Arc<dyn ObjectStore>> {
     let mut store = open(settings, false)?;
     if let Some(needed) = ArchiveKeys::needed_by(&*store)? {
-        let wrapper = Wrapper::of(encryption).ok_or(format!("{NEEDS_KEY} {needed}"))?;
+        let no_key = || Error::new(ErrorKind::NoKey, format!("it needs the key {needed}"));
+        let wrapper = Wrapper::of(encryption).ok_or_else(no_key)?;
         store = ArchiveKeys::new(Arc::clone(&store), wrapper, None)?.around(store);
     }
     Ok(store)
@@ -153,7 +151,8 @@ pub fn search(request: &mut base::directory::values::ArchiveSearch) {
     runtime::placement::move_to_background();
     let store = open_for_node(&request.settings, &request.encryption, &request.directory, false);
     request.result = store
-        .and_then(|store| archive::values::find_values(&*store, &request.keys, random_hasher()));
+        .and_then(|store| archive::values::find_values(&*store, &request.keys, random_hasher()))
+        .map_err(String::from);
 }
 
 /// For shards outside a server.

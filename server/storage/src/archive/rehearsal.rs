@@ -8,7 +8,6 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use archive::Result;
 use archive::catalogue::{Catalogue, End};
 use archive::node::{NodeFiles, OpenCheckpoint};
 use archive::plan::{Plan, Target};
@@ -58,7 +57,7 @@ struct Local {
 }
 
 /// Runs the child process and waits for it.
-pub fn spawn(min_indexes: &[u64], archive: &Archive) -> Result<()> {
+pub fn spawn(min_indexes: &[u64], archive: &Archive) -> Result<(), String> {
     runtime::placement::move_to_background();
     let min_indexes: Vec<String> = min_indexes.iter().map(u64::to_string).collect();
     let S3Settings { endpoint, region, path_style, sse, sse_kms_key_id, .. } = &archive.s3;
@@ -81,7 +80,7 @@ pub fn spawn(min_indexes: &[u64], archive: &Archive) -> Result<()> {
 }
 
 /// The child process's entry point.
-pub fn run(config: &Config, min_index: &str) -> Result<()> {
+pub fn run(config: &Config, min_index: &str) -> Result<(), String> {
     // Best effort: yield CPU to the server, and be the OOM killer's first choice.
     let _ = (setpriority_process(None, 19), std::fs::write("/proc/self/oom_score_adj", "1000"));
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
@@ -113,7 +112,8 @@ pub fn run(config: &Config, min_index: &str) -> Result<()> {
         if min_index == Index(u64::MAX) {
             continue;
         }
-        let local = poll_until(WAIT_S_MAX[0], || files.open_checkpoint(ShardId(shard), min_index))?;
+        let local =
+            poll_until(WAIT_S_MAX[0], || Ok(files.open_checkpoint(ShardId(shard), min_index)?))?;
         let (Index(index), file) =
             local.ok_or(format!("no checkpoint of shard {shard} was received"))?;
         // This comes first, since the server removes the value files of old checkpoints.
@@ -143,7 +143,10 @@ pub fn run(config: &Config, min_index: &str) -> Result<()> {
     Ok(())
 }
 
-fn poll_until<T>(seconds: u32, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<Option<T>> {
+fn poll_until<T>(
+    seconds: u32,
+    mut poll: impl FnMut() -> Result<Option<T>, String>,
+) -> Result<Option<T>, String> {
     for _ in 0..2 * seconds {
         if let Some(found) = poll()? {
             return Ok(Some(found));
@@ -154,7 +157,7 @@ fn poll_until<T>(seconds: u32, mut poll: impl FnMut() -> Result<Option<T>>) -> R
 }
 
 /// `None` if the shard has moved away meanwhile.
-fn read_local(file: OpenCheckpoint, config: &Config) -> Result<Option<Local>> {
+fn read_local(file: OpenCheckpoint, config: &Config) -> Result<Option<Local>, String> {
     let keyring = unlock(&config.dir, &config.encryption)?;
     let reader = CheckpointReader::open(file, &keyring).map_err(|error| error.to_string())?;
     if reader.summary().group.members.is_vacant {
@@ -183,7 +186,7 @@ fn read_local(file: OpenCheckpoint, config: &Config) -> Result<Option<Local>> {
     Ok(Some(Local { summary: (digest, decoder.system), has_references, bytes }))
 }
 
-fn replay_settings(config: &Config, local: &Local, shard_count: usize) -> Result<Settings> {
+fn replay_settings(config: &Config, local: &Local, shard_count: usize) -> Result<Settings, String> {
     if config.tiering.mode == Mode::No && !local.has_references {
         return Ok(Settings::default());
     }
@@ -196,7 +199,7 @@ fn replay_settings(config: &Config, local: &Local, shard_count: usize) -> Result
     Ok(values::spilling_to(scratch::open(&config.dir)?, SHARD_BYTES * shard_count as u64))
 }
 
-fn summary(shard: &Shard) -> Result<(Digest, Records)> {
+fn summary(shard: &Shard) -> Result<(Digest, Records), String> {
     let mut digest = Digest::default();
     for db in 0..DATABASE_COUNT as u16 {
         digest ^= try_digest_of_database(shard, db)?;

@@ -15,7 +15,7 @@ pub fn run(step: &mut StandbyStep) {
     runtime::placement::move_to_background();
     let open = || open_readable(&step.settings, &step.encryption);
     let store = step.store.take().map_or_else(open, Ok);
-    step.output = step.follower.step(store.as_deref().map_err(String::clone), &step.input);
+    step.output = step.follower.step(store.as_deref().map_err(Clone::clone), &step.input);
     // The allocator would keep the downloads for a while, and put the next ones beside them.
     if step.output.batches.iter().map(|it| it.payload.len()).sum::<usize>() >= OBJECT_BYTES / 2 {
         runtime::process::give_back();

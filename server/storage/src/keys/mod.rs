@@ -141,7 +141,7 @@ pub fn obey(request: &KeysOrder) -> Result<(), String> {
     runtime::placement::move_to_background();
     let commit = || rewrite_keys_file(&request.directory, &request.encryption, request.rotates);
     match Wrapper::of(&request.encryption).filter(|_| !request.rotates && request.archive.is_on()) {
-        Some(wrapper) => super::archive::rewrap(request, wrapper, commit),
+        Some(wrapper) => Ok(super::archive::rewrap(request, wrapper, || Ok(commit()?))?),
         None => commit(),
     }
 }

@@ -58,9 +58,9 @@ impl Wrapper {
     }
 
     /// Also returns whether the current key-encrypting key wrapped it.
-    pub fn unwrap(&self, stored: &Wrapped) -> Result<(DataKey, bool), String> {
+    pub fn unwrap(&self, stored: &Wrapped) -> archive::Result<(DataKey, bool)> {
         let wrapped = BASE64_STANDARD.decode(&stored.wrapped).unwrap_or_default();
-        let mut text = archive::failure::needs_key(stored.by.escape_debug());
+        let mut text = format!("It needs the key {}", stored.by.escape_debug());
         for (position, source) in [&self.key].into_iter().chain(&self.previous).enumerate() {
             let unwrap = |provider: Box<dyn Provider>| {
                 let key = decode_key(&provider.unwrap(&wrapped)?);
@@ -74,7 +74,8 @@ impl Wrapper {
             }
         }
         let remedy = ". A key that was replaced goes into --encryption-previous-key";
-        Err(if self.previous.is_none() { text + remedy } else { text })
+        let text = if self.previous.is_none() { text + remedy } else { text };
+        Err(archive::Error::new(archive::ErrorKind::WrongKey, text))
     }
 
     /// Warns if the key file is in the data directory or world-readable.

@@ -34,7 +34,7 @@ const SWITCHES: usize = 2;
 /// Turns the seed of one cluster into that of the other.
 const STANDBY_SEED: u64 = 0x57A4_DB00;
 
-type NextStep<'a> = &'a dyn Fn(&Status, &Status) -> archive::Result<Step>;
+type NextStep<'a> = &'a dyn Fn(&Status, &Status) -> Result<Step, String>;
 
 struct Pair {
     primary: World,

@@ -119,11 +119,11 @@ impl NodeFiles for Disk {
         if core >= self.log_count() {
             return Ok(Vec::new());
         }
-        LogSource(self.log(core)).segments()
+        Ok(LogSource(self.log(core)).segments()?)
     }
 
     fn read_log(&mut self, core: u16, segment: u64, offset: u64, into: &mut [u8]) -> Result<()> {
-        LogSource(self.log(core)).read(segment, offset, into)
+        Ok(LogSource(self.log(core)).read(segment, offset, into)?)
     }
 
     fn open_checkpoint(

@@ -5,8 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Error, Result};
-use archive::failure::Loss;
+use anyhow::{Context, Result};
 use archive::limits::OBJECT_BYTES;
 use archive::object;
 use archive::plan::Plan;
@@ -34,8 +33,13 @@ pub(crate) struct Fetcher {
 }
 
 impl Fetcher {
-    pub(crate) fn restore_with(&self, plan: &Plan, hasher: &Hasher64) -> Result<Vec<Box<Shard>>> {
-        self.restore_within(&Space::default(), plan, hasher)
+    pub(crate) fn restore_with(
+        &self,
+        plan: &Plan,
+        hasher: &Hasher64,
+    ) -> archive::Result<Vec<Box<Shard>>> {
+        let shards = self.restore_within(&Space::default(), plan, hasher);
+        shards.map_err(|error| error.downcast().unwrap_or_else(|it| format!("{it:#}").into()))
     }
 
     /// Keeps to the memory limit of `space`, so values may be cold.
@@ -60,7 +64,7 @@ impl Fetcher {
             parallel::map(replays.iter_mut(), parallel::processors(), apply).collect()
         })?;
         let shards: Result<Vec<_>, _> = replays.into_iter().map(Replay::finish_split).collect();
-        Ok(shards.map_err(Error::msg)?.into_iter().flatten().collect())
+        Ok(shards?.into_iter().flatten().collect())
     }
 
     /// As [`Fetcher::read_within`], in batches that fit beside the restored data of `plan`.
@@ -125,7 +129,7 @@ impl Fetcher {
                 concurrency = concurrency_max.min(2 * concurrency);
             }
             bar.inc(bodies.len() as u64);
-            on_batch(bodies).map_err(Error::msg)?;
+            on_batch(bodies)?;
             // The allocator would keep a large object's pages, and put the next one beside them.
             if largest > share_of(1) {
                 runtime::process::give_back();
@@ -153,7 +157,7 @@ impl Fetcher {
                 response = get(&*self.store);
             }
         }
-        let bytes = response?.ok_or_else(|| Loss::Missing.of_object(name))?;
+        let bytes = response?.ok_or_else(|| archive::Error::missing(name))?;
         let Some(body) = expand(&bytes)? else { return Ok(None) };
         self.cache.iter().try_for_each(|cache| cache.create(name, &bytes).map(drop))?;
         if let Some(rate) = self.megabytes_per_second {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Error, Result, bail};
+use anyhow::{Context, Result, bail};
 use archive::catalogue::Catalogue;
 use archive::standby::role::Source;
 use archive::store::ObjectStore;
@@ -80,14 +80,12 @@ impl Location {
     /// Like `open`, and also returns the keys of an encrypted archive.
     pub(crate) fn open_with_keys(&self) -> Result<Opened> {
         let (store, archive) = (self.store.open(&self.archive)?, &self.archive);
-        let needed = ArchiveKeys::needed_by(&*store).map_err(Error::msg)?;
+        let needed = ArchiveKeys::needed_by(&*store)?;
         let keys = match (needed, Wrapper::of(&self.key.settings()?)) {
             (Some(key), None) => {
                 bail!("{archive} is encrypted. It needs the key {key}: give --encryption-key")
             }
-            (Some(_), Some(wrapper)) => {
-                Some(ArchiveKeys::new(Arc::clone(&store), wrapper, None).map_err(Error::msg)?)
-            }
+            (Some(_), Some(wrapper)) => Some(ArchiveKeys::new(Arc::clone(&store), wrapper, None)?),
             (None, Some(_)) => {
                 eprintln!("warning: {archive} has no keys, and is read as a plain archive");
                 None
@@ -95,7 +93,7 @@ impl Location {
             (None, None) => None,
         };
         let store = keys.as_ref().map_or(Arc::clone(&store), |keys| keys.around(store));
-        let newest = Catalogue::fetch(&*store).map_err(Error::msg)?;
+        let newest = Catalogue::fetch(&*store)?;
         Ok((store, newest.with_context(|| format!("there is no archive at {archive}"))?, keys))
     }
 }
@@ -115,6 +113,6 @@ impl StoreFlags {
             ..S3Settings::default()
         };
         let settings = Archive { location: location.into(), s3, ..Archive::default() };
-        storage::archive::open(&settings, false).map_err(Error::msg)
+        Ok(storage::archive::open(&settings, false)?)
     }
 }

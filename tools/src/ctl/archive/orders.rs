@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Error, Result, bail};
+use anyhow::{Result, bail};
 use archive::catalogue::Catalogue;
 use archive::inspection::find_missing;
 use archive::store::ObjectStore;
@@ -52,7 +52,7 @@ pub fn mark(
     }
     request_mark(server, name)?;
     wait_until(POLL_INTERVAL, |waited| {
-        if let Some((_, point)) = Catalogue::fetch(&*store).map_err(Error::msg)?.and_then(find) {
+        if let Some((_, point)) = Catalogue::fetch(&*store)?.and_then(find) {
             writeln!(out, "{name} is restorable: {}", time::both(point.time_ms))?;
             return Ok(Some(true));
         }
@@ -107,7 +107,7 @@ fn request_mark(server: &Server, name: &str) -> Result<()> {
 /// Checks that the next restore point's objects exist. Only `verify` reads them.
 fn check_presence(store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<()> {
     let Some(newest) = catalogue.bases.len().checked_sub(1) else { return Ok(()) };
-    match find_missing(store, catalogue, newest).map_err(Error::msg)? {
+    match find_missing(store, catalogue, newest)? {
         Some(fault) => bail!("{fault}. The server begins a new base within a minute"),
         None => Ok(()),
     }

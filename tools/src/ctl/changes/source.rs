@@ -7,14 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
 use archive::catalogue::{Catalogue, Cut, Point};
 use archive::plan::{Plan, Target};
-use archive::reader::{Cursor, Entry, Error, Reader};
+use archive::reader::{Cursor, Entry, Reader};
 use archive::seal::Seal;
 use archive::split::{FIRST_INDEX, WERE_SPLIT};
 use archive::standby::role::{RECORD, Role};
 use archive::store::ObjectStore;
+use archive::{Error, ErrorKind};
 use engine::effect::decode::{Change, Decoder};
 use engine::system::{SYSTEM_SHARD, Section};
 
@@ -51,13 +52,14 @@ pub(crate) enum Next {
     Sealed(Seal),
 }
 
+/// A lost object is a gap only once [`Source::request`] has confirmed it.
 pub(crate) fn is_gap(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(Error::Gap(_)))
+    matches!(error.downcast_ref().map(Error::kind), Some(ErrorKind::Gap | ErrorKind::Split))
 }
 
 /// Whether a reader has stopped at a split.
 pub(crate) fn is_split(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(Error::Gap(why)) if why.contains(WERE_SPLIT))
+    error.downcast_ref().map(Error::kind) == Some(ErrorKind::Split)
 }
 
 pub(crate) fn describe_seal(seal: Seal) -> String {
@@ -96,36 +98,37 @@ pub(crate) fn describe_ranges(catalogue: &Catalogue) -> String {
 }
 
 impl Source {
-    pub(crate) fn request<T, E: Into<Error>>(
+    pub(crate) fn request<T>(
         &self,
-        mut call: impl FnMut(&dyn ObjectStore) -> Result<T, E>,
+        mut call: impl FnMut(&dyn ObjectStore) -> archive::Result<T>,
     ) -> Result<T> {
-        let (mut pause, mut reported) = (POLL, String::new());
+        let (mut pause, mut reported) = (POLL, None);
         loop {
-            let error = match call(&*self.store).map_err(Into::into) {
+            let error = match call(&*self.store) {
                 Ok(value) => return Ok(value),
                 // An unmounted directory lacks all objects, which is no gap.
-                Err(gap @ Error::Gap(_)) => match Catalogue::newest_number(&*self.store) {
-                    Ok(Some(_)) => return Err(gap.into()),
+                Err(gap) if gap.is_gap() => match Catalogue::newest_number(&*self.store) {
+                    Ok(Some(_)) if gap.is_loss() => bail!(Error::new(ErrorKind::Gap, gap)),
+                    Ok(Some(_)) => bail!(gap),
                     other => other.err().unwrap_or("the archive has no objects".into()),
                 },
-                Err(Error::Store(error)) => error,
+                Err(error) => error,
             };
             if !self.retries {
-                return Err(anyhow!(error));
-            } else if error != reported {
+                return Err(error.into());
+            } else if reported.as_ref() != Some(&error) {
                 eprintln!("warning: cannot read the archive, retrying: {error}");
             }
             std::thread::sleep(pause);
             pause = RETRY_PAUSE_MAX.min(pause * 2);
-            reported = error;
+            reported = Some(error);
         }
     }
 
     pub(crate) fn catalogue(&self) -> Result<Catalogue> {
         self.request(|store| {
             let matching = Catalogue::fetch(store)?.filter(|it| it.cluster == self.data_id);
-            matching.ok_or(String::from("the archive is empty, or belongs to other data"))
+            matching.ok_or("the archive is empty, or belongs to other data".into())
         })
     }
 
@@ -154,12 +157,13 @@ impl Source {
 
     /// Adds the times to a gap.
     pub(crate) fn explain_gap(&self, error: anyhow::Error, after_ms: i64) -> anyhow::Error {
-        if !is_gap(&error) {
+        let Some(gap) = error.downcast_ref::<Error>().filter(|_| is_gap(&error)) else {
             return error;
-        }
+        };
         let ranges = self.catalogue().map_or_else(|it| it.to_string(), |it| describe_ranges(&it));
-        let after = utc(after_ms);
-        Error::Gap(format!("changes after {after} are lost or expired: {error}. {ranges}")).into()
+        let text =
+            format!("changes after {} are lost or expired: {error}. {ranges}", utc(after_ms));
+        Error::new(gap.kind(), text).into()
     }
 }
 

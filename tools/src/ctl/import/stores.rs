@@ -48,14 +48,14 @@ impl Stores {
             return Ok(path.exists());
         }
         let (store, name) = self.locate(path)?;
-        Ok(store.get(name, Some(1)).map_err(Error::msg)?.is_some())
+        Ok(store.get(name, Some(1))?.is_some())
     }
 
     fn fetch(&self, path: &Path) -> Result<Source> {
         let (store, name) = self.locate(path)?;
         let mut file = spool_file(&self.spool)?;
         for offset in (0..).step_by(PART_BYTES as usize) {
-            let part = store.get_range(name, offset, PART_BYTES).map_err(Error::msg)?;
+            let part = store.get_range(name, offset, PART_BYTES)?;
             let part = part.context("there is no such object")?;
             file.write_all(&part).map_err(spool_error)?;
             if part.len() < PART_BYTES as usize {

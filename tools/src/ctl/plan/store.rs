@@ -5,7 +5,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Error, Result, ensure};
+use anyhow::{Context, Result, ensure};
 use base::acl::token::sigv4::hex;
 use runtime::secrets::random_bytes;
 use storage::archive::s3::lasting_access_key;
@@ -33,10 +33,10 @@ pub(crate) fn try_requests(bundle: &Bundle) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
     let config = config_of(&bundle.settings_in(directory, directory))?;
-    if !storage::archive::is_unused(&config.archive).map_err(Error::msg)? {
+    if !storage::archive::is_unused(&config.archive)? {
         files::replace(&directory.join(DATA_KEY), &bundle.files.data_key)?;
         let read = storage::archive::try_read(&config.archive, &config.encryption);
-        read.map_err(Error::msg).context("the prefix has an archive that this plan cannot read")?;
+        read.context("the prefix has an archive that this plan cannot read")?;
     }
     let write_twice = || {
         let store = storage::archive::open(&config.archive, true)?;
@@ -45,6 +45,6 @@ pub(crate) fn try_requests(bundle: &Bundle) -> Result<()> {
         let read = store.get(&name, None);
         store.delete(&name).and(read).map(|_| stored)
     };
-    ensure!(write_twice().map_err(Error::msg)? == [true, false], "the store ignores If-None-Match");
+    ensure!(write_twice()? == [true, false], "the store ignores If-None-Match");
     Ok(())
 }

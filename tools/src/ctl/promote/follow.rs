@@ -175,7 +175,7 @@ impl FollowOptions {
             "the server no longer has its sealed --archive. Start it with that"
         );
         let archive = Location::of(&status.archive, &self.key);
-        let seal = Seal::fetch(&*archive.open()?.0).map_err(anyhow::Error::msg)?;
+        let seal = Seal::fetch(&*archive.open()?.0)?;
         self.check_related(&source, seal.iter().map(|seal| seal.by))
             .context("the server stays sealed with its data")?;
         let count = save_surplus(&archive, &run.standby.server, path)

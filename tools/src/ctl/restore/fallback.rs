@@ -4,7 +4,6 @@ use std::io::Write;
 
 use anyhow::{Error, Result};
 use archive::catalogue::Catalogue;
-use archive::failure::Loss;
 use archive::plan::{Plan, Target};
 use archive::store::ObjectStore;
 
@@ -24,28 +23,33 @@ impl Bases {
                 Ok(plan) => return Ok(plan),
                 Err(error) => error,
             };
-            let named = self.0.bases.iter().find(|base| error.contains(&base.name));
+            let object = error.object().unwrap_or_default();
+            let named = self.0.bases.iter().find(|base| object.starts_with(&base.name));
             let name = named.map_or(String::new(), |base| base.name.clone());
-            self.give_up(&name, Error::msg(error), out)?;
+            self.give_up(&name, error.into(), out)?;
         }
     }
 
     /// Drops a base after this error of a restore from it. Returns the error unless it reports a
     /// lost part of a base, and the log objects continue from an older base without a gap.
     pub(crate) fn give_up(&mut self, name: &str, error: Error, out: &mut impl Write) -> Result<()> {
-        let (text, Catalogue { bases, ranges, .. }) = (format!("{error:#}"), &mut self.0);
+        let Catalogue { bases, ranges, .. } = &mut self.0;
         let continues = |at: &usize| {
             let cuts = [at - 1, *at].map(|it| bases[it].from.number);
             ranges.iter().any(|range| cuts.iter().all(|cut| range.has_cut(*cut)))
         };
         let position = (1..bases.len()).find(|at| bases[*at].name == name).filter(continues);
         match position {
-            Some(at) if Loss::reported_by(&text).is_some() && text.contains("base/") => {
+            Some(at) if error.downcast_ref().is_some_and(is_loss_in_base) => {
                 bases.remove(at);
-                writeln!(out, "WARNING     {text}. The base before it is used")?;
+                writeln!(out, "WARNING     {error:#}. The base before it is used")?;
                 Ok(out.flush()?)
             }
             _ => Err(error),
         }
     }
+}
+
+fn is_loss_in_base(error: &archive::Error) -> bool {
+    error.is_loss() && error.object().is_some_and(|name| name.starts_with("base/"))
 }

@@ -5,7 +5,7 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Error, Result, bail};
+use anyhow::{Context, Result, bail};
 use archive::catalogue::Catalogue;
 use archive::seal::Seal;
 use archive::store::ObjectStore;
@@ -39,8 +39,8 @@ pub(crate) fn check_successor(
     has_yes_flag: bool,
     out: &mut impl Write,
 ) -> Result<()> {
-    let Some(seal) = Seal::fetch(store).map_err(Error::msg)? else { return Ok(()) };
-    let successor = Seal::successor(store).map_err(Error::msg)?;
+    let Some(seal) = Seal::fetch(store)? else { return Ok(()) };
+    let successor = Seal::successor(store)?;
     if successor.is_some() && successor == server.map(archive_of).transpose()? {
         return Ok(());
     }
@@ -79,7 +79,7 @@ impl<'a> OldCluster<'a> {
     ) -> Result<()> {
         let outcome = if options.drill && !options.fence {
             "none, since this is a drill".into()
-        } else if Seal::fetch(self.store).map_err(Error::msg)?.is_some() {
+        } else if Seal::fetch(self.store)?.is_some() {
             "the old archive is sealed already".into()
         } else if options.fence || self.is_silent(out)? {
             match self.seal(cut, &archive_of(server)?) {
@@ -123,7 +123,7 @@ impl<'a> OldCluster<'a> {
         }
         wait_until(POLL_INTERVAL, |_| {
             let is_last = Instant::now() >= until;
-            let newest = Catalogue::newest_number(self.store).map_err(Error::msg)?;
+            let newest = Catalogue::newest_number(self.store)?;
             let is_silent = newest == Some(self.catalogue.object);
             if is_last || !is_silent {
                 return Ok(Some(is_silent));
@@ -135,8 +135,6 @@ impl<'a> OldCluster<'a> {
     fn seal(&self, cut: u64, successor: &str) -> Result<()> {
         let by = storage::archive::random_hasher().hash(b"recovery");
         let seal = Seal { cut, time_ms: time::now_ms(), by };
-        seal.create_for(self.store, successor)
-            .map_err(Error::msg)
-            .context("cannot seal the old archive")
+        seal.create_for(self.store, successor).context("cannot seal the old archive")
     }
 }

@@ -3,7 +3,7 @@
 
 use std::io::Write;
 
-use anyhow::{Context as _, Error, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow};
 use archive::catalogue::Catalogue;
 use archive::logins::Logins;
 use archive::plan::{Plan, Target};
@@ -24,7 +24,7 @@ pub(super) fn update(
     const FAILED: &str = "cannot read the archive's newest users. --old-users restores those of \
                           that moment, and so undoes later revocations";
     let newest = Plan::find(&*fetcher.store, catalogue, &Target::Latest);
-    let newest = newest.map_err(Error::msg).context(FAILED)?;
+    let newest = newest.context(FAILED)?;
     let Some(newest) = newest.filter(|it| it.cut.point.number > plan.cut.point.number) else {
         return Ok(());
     };

@@ -98,8 +98,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         fetcher.read_within(&space, "restoring", parts.chain(plan.log_objects()), |objects| {
             objects.into_iter().try_for_each(|body| replay.take_shared(&body?.into()))
         })?;
-        let data =
-            replay.finish_split().map_err(Error::msg)?.swap_remove((shard % children).into());
+        let data = replay.finish_split()?.swap_remove((shard % children).into());
         for node in &options.lost_nodes {
             ensure!(change.send_command(&format!("FORGET {node}"))?, "node {node} was not removed");
         }
@@ -125,7 +124,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
 }
 
 fn latest_plan(store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<Plan> {
-    let plan = Plan::find(store, catalogue, &Target::Latest).map_err(Error::msg)?;
+    let plan = Plan::find(store, catalogue, &Target::Latest)?;
     let plan = plan.context("the archive has no restore point")?;
     ensure!(
         plan.cut.indexes.len() == catalogue.shards.len()

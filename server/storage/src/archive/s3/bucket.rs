@@ -1,6 +1,5 @@
 //! The address of an archive's objects.
 
-use archive::Result;
 use base::config::archive::{PathStyle, S3Settings};
 
 use super::environment::Environment;
@@ -21,7 +20,7 @@ impl Bucket {
         location: &str,
         settings: &S3Settings,
         environment: &Environment,
-    ) -> Result<Bucket> {
+    ) -> Result<Bucket, String> {
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let folders = prefix.split('/').filter(|folder| !folder.is_empty());
         if !is_valid_name(name)

@@ -4,7 +4,6 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use archive::Result;
 use jiff::Timestamp;
 
 use super::environment::{Environment, read_text};
@@ -45,7 +44,7 @@ impl Credentials {
     }
 
     /// Returns the credentials, renewed after half of their lifetime.
-    pub fn current(&self, client: &Client) -> Result<Keys> {
+    pub fn current(&self, client: &Client) -> Result<Keys, String> {
         let (mut cached, now_ms) = (self.cached(), Timestamp::now().as_millisecond());
         if let Some((keys, _)) = cached.as_ref().filter(|(_, renewal_ms)| now_ms < *renewal_ms) {
             return Ok(keys.clone());
@@ -71,7 +70,7 @@ impl Credentials {
         self.cached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn fetch(&self, client: &Client) -> Result<Keys> {
+    fn fetch(&self, client: &Client) -> Result<Keys, String> {
         let env = Environment::read()?;
         let fixed = |(id, secret, token)| Keys { id, secret, token, expires: None };
         if let Some(keys) = read_group(&env, KEY_VARIABLES)? {
@@ -105,7 +104,7 @@ impl Credentials {
         client: &Client,
         env: &Environment,
         role: SettingGroup,
-    ) -> Result<Keys> {
+    ) -> Result<Keys, String> {
         let (token_file, arn, session) = role;
         let form = encode_query(vec![
             ("Action", "AssumeRoleWithWebIdentity".into()),
@@ -124,7 +123,7 @@ impl Credentials {
 /// Two values that must be set together, and an optional third.
 type SettingGroup = (String, String, Option<String>);
 
-fn read_group(env: &Environment, names: [&str; 3]) -> Result<Option<SettingGroup>> {
+fn read_group(env: &Environment, names: [&str; 3]) -> Result<Option<SettingGroup>, String> {
     match names.map(|name| env.get(name).map(String::from)) {
         [None, ..] => Ok(None),
         [Some(first), Some(second), third] => Ok(Some((first, second, third))),
@@ -132,7 +131,7 @@ fn read_group(env: &Environment, names: [&str; 3]) -> Result<Option<SettingGroup
     }
 }
 
-fn container_url(env: &Environment) -> Result<Option<Url>> {
+fn container_url(env: &Environment) -> Result<Option<Url>, String> {
     const FULL: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
     let relative = env.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
     let ecs_url = relative.map(|path| format!("http://{}{path}", CONTAINER_AGENTS[0]));
@@ -145,7 +144,7 @@ fn container_url(env: &Environment) -> Result<Option<Url>> {
     }
 }
 
-fn from_container(client: &Client, env: &Environment, url: Url) -> Result<Keys> {
+fn from_container(client: &Client, env: &Environment, url: Url) -> Result<Keys, String> {
     let token = match env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
         Some(file) => Some(read_text(file.as_ref())?),
         None => env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(String::from),
@@ -155,7 +154,7 @@ fn from_container(client: &Client, env: &Environment, url: Url) -> Result<Keys> 
     of_json(&client.ask(&request)?)
 }
 
-fn instance_url(setting: &str, env: &Environment) -> Result<Option<Url>> {
+fn instance_url(setting: &str, env: &Environment) -> Result<Option<Url>, String> {
     let is_disabled =
         env.get("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"));
     let url = match setting {
@@ -170,7 +169,7 @@ fn instance_url(setting: &str, env: &Environment) -> Result<Option<Url>> {
 }
 
 /// IMDSv2: a session's token, the role's name, then its keys.
-fn from_instance(client: &Client, url: &Url) -> Result<Keys> {
+fn from_instance(client: &Client, url: &Url) -> Result<Keys, String> {
     let text = |reply: Reply| String::from_utf8_lossy(&reply.body).trim().to_owned();
     let request = Request::local("PUT", url.join("latest/api/token"));
     let token = text(client.ask(&request.with("x-aws-ec2-metadata-token-ttl-seconds", "300"))?);
@@ -182,17 +181,17 @@ fn from_instance(client: &Client, url: &Url) -> Result<Keys> {
     of_json(&get(&encode(&role, b"+=,@"))?)
 }
 
-pub fn of_sts(reply: &Reply) -> Result<Keys> {
+pub fn of_sts(reply: &Reply) -> Result<Keys, String> {
     let xml = reply.xml();
     from_fields("SessionToken", |name| xml.as_ref()?.texts(name).next())
 }
 
-pub fn of_json(reply: &Reply) -> Result<Keys> {
+pub fn of_json(reply: &Reply) -> Result<Keys, String> {
     let json: serde_json::Value = serde_json::from_slice(&reply.body).unwrap_or_default();
     from_fields("Token", |name| json[name].as_str().map(String::from))
 }
 
-fn from_fields(token: &str, field: impl Fn(&str) -> Option<String>) -> Result<Keys> {
+fn from_fields(token: &str, field: impl Fn(&str) -> Option<String>) -> Result<Keys, String> {
     let field = |name| field(name).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
     let need = |name| field(name).ok_or_else(|| format!("the reply lacks {name}"));
     Ok(Keys {

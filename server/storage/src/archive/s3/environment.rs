@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use archive::Result;
-
 /// Far above the size of any profile or token file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
@@ -24,7 +22,7 @@ const PARTITIONS: [(&str, &str, &str); 6] = [
 pub(crate) struct Environment(pub BTreeMap<String, String>);
 
 impl Environment {
-    pub(crate) fn read() -> Result<Environment> {
+    pub(crate) fn read() -> Result<Environment, String> {
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             let name = name.into_string().ok().filter(|name| name.starts_with("AWS_"))?;
             Some((name, value.to_str()?.trim().to_owned()))
@@ -143,7 +141,7 @@ pub fn lasting_access_key(text: &str) -> Option<[String; 2]> {
 }
 
 /// The trimmed text of a small file.
-pub fn read_text(path: &Path) -> Result<String> {
+pub fn read_text(path: &Path) -> Result<String, String> {
     let failure = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());
     let file = path.metadata().map_err(|error| failure(&error))?;
     if !file.is_file() || file.len() > FILE_BYTES_MAX {

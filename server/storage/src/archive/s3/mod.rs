@@ -18,8 +18,8 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use archive::Result;
 use archive::store::{Listed, ObjectStore};
+use archive::{Error, Result};
 use base::config::archive::{Checksum, S3Settings};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bucket::Bucket;
@@ -40,6 +40,9 @@ const PAGES_MAX: usize = 10_000;
 
 /// The part size of the AWS CLI: about a tenth of a second on one connection.
 const PART_BYTES: usize = 8 << 20;
+
+const ARCHIVAL: &str = ": it has moved to an archival storage class. Exclude the archive from \
+    lifecycle transitions, and restore its objects in S3";
 
 pub struct S3 {
     bucket: Bucket,
@@ -84,11 +87,9 @@ impl S3 {
             // The object ends before the range.
             416 => Some(Ok(Some((Some(0), Vec::new())))),
             // A restore would have to wait for hours, so the archive must not rely on this object.
-            403 if reply.code() == "InvalidObjectState" => Some(Err(format!(
-                "{}: it has moved to an archival storage class. Exclude the archive from lifecycle \
-                 transitions, and restore its objects in S3",
-                archive::failure::Loss::Missing.of_object(name)
-            ))),
+            403 if reply.code() == "InvalidObjectState" => {
+                Some(Err(Error::missing(name).suffixed(ARCHIVAL)))
+            }
             _ => (reply.code() == "NoSuchKey").then_some(Ok(None)),
         })?
     }
@@ -126,12 +127,13 @@ impl S3 {
         };
         // A name may come from a manifest, and a proxy may resolve `..`.
         if name.is_empty() || name.split('/').any(|part| part == "..") {
-            return Err(format!("invalid object name {name:?}"));
+            return Err(format!("invalid object name {name:?}").into());
         }
         let Bucket { name: bucket, prefix, .. } = &self.bucket;
         let outage_max = || self.settings.outage_max * u32::from(self.has_answered.load(Relaxed));
-        retry_within(outage_max, attempt)
-            .map_err(|cause| format!("cannot {action} s3://{bucket}/{prefix}{name}: {cause}"))
+        retry_within(outage_max, attempt).map_err(|cause| {
+            format!("cannot {action} s3://{bucket}/{prefix}{name}: {cause}").into()
+        })
     }
 
     fn remedy(&self, request: &Request<'_>, reply: &Reply) -> String {
@@ -242,7 +244,7 @@ impl ObjectStore for S3 {
                 next => cursor = next,
             }
         }
-        Err(format!("the listing of s3://{}/{root}{prefix} does not end", self.bucket.name))
+        Err(format!("the listing of s3://{}/{root}{prefix} does not end", self.bucket.name).into())
     }
 
     fn delete(&self, name: &str) -> Result<()> {
