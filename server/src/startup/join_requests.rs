@@ -23,7 +23,7 @@ use super::peer_sessions::PeerSession;
 pub(crate) const ASK_PERIOD: Duration = Duration::from_millis(300);
 pub(crate) const LOOK_PERIOD: Duration = Duration::from_millis(20);
 
-pub(crate) const OTHER_TOKEN: &str = RefusalKind::OtherToken.text();
+const OTHER_TOKEN: &str = RefusalKind::OtherToken.text();
 
 /// The cluster that a queried peer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,8 @@ pub(crate) struct PeerCluster {
 pub(crate) enum AskError {
     /// The peer is unreachable.
     Unreached(String),
+    /// The peer has another cluster token.
+    OtherToken(String),
     /// The peer is reachable but gave no usable answer.
     Refused(String),
 }
@@ -44,7 +46,7 @@ pub(crate) enum AskError {
 impl AskError {
     pub(crate) fn why(self) -> String {
         match self {
-            AskError::Unreached(why) | AskError::Refused(why) => why,
+            AskError::Unreached(why) | AskError::OtherToken(why) | AskError::Refused(why) => why,
         }
     }
 }
@@ -149,7 +151,7 @@ fn send_request(
         } else {
             name.to_owned()
         };
-        return Err(AskError::Refused(format!(
+        return Err(AskError::OtherToken(format!(
             "{peer_name} {OTHER_TOKEN} than this machine: start this one \
              with the cluster's value, or correct its --join or --nodes"
         )));

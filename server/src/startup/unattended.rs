@@ -11,7 +11,7 @@ use replication::link::channel::Fingerprint;
 use runtime::secrets::run_shell;
 use runtime::tls::NodeTls;
 
-use super::join_requests::{AskError, OTHER_TOKEN, ask_cluster};
+use super::join_requests::{AskError, ask_cluster};
 
 /// The node answers neither clients nor peers while the command runs.
 const AUTO_INIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,7 +58,7 @@ pub(crate) fn has_missed_rotation(
     let mut agreeing = 0;
     for peer in &join.named {
         match ask_cluster(peer, &stored, tls, 0) {
-            Err(AskError::Refused(why)) if why.contains(OTHER_TOKEN) => {
+            Err(AskError::OtherToken(_)) => {
                 let found = ask_cluster(peer, &configured, tls, 0).ok().flatten();
                 agreeing += usize::from(found.is_some_and(|it| it.cluster == identity.cluster));
             }

@@ -23,7 +23,6 @@ const REPLY_BYTES_MAX: u64 = 1 << 20;
 const BUFFER_BYTES: usize = 256 * 1024;
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 const DEPTH_MAX: usize = 8;
-pub(super) const CLOSED: &str = "the server closed the connection";
 
 pub(crate) const UNEXPECTED: &str = "the server's reply has an unexpected form";
 
@@ -239,7 +238,7 @@ impl Link {
     /// Waits for bytes. They stay until they are consumed.
     pub fn bytes(&mut self) -> io::Result<&[u8]> {
         let bytes = self.0.fill_buf()?;
-        if bytes.is_empty() { Err(io::Error::other(CLOSED)) } else { Ok(bytes) }
+        if bytes.is_empty() { Err(io::Error::other(Closed)) } else { Ok(bytes) }
     }
 
     pub fn consume(&mut self, len: usize) {
@@ -265,6 +264,22 @@ pub fn read_reply(reader: &mut impl BufRead) -> Result<String> {
         Err(_) if reader.limit() == 0 => bail!("the reply exceeds {REPLY_BYTES_MAX} bytes"),
         value => Ok(escape_controls(&value?.text()?)),
     }
+}
+
+/// The cause of an I/O error at the end of the server's output.
+#[derive(Debug)]
+struct Closed;
+
+impl std::fmt::Display for Closed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the server closed the connection")
+    }
+}
+
+impl std::error::Error for Closed {}
+
+pub(super) fn is_closed(error: &anyhow::Error) -> bool {
+    error.downcast_ref().and_then(io::Error::get_ref).is_some_and(|cause| cause.is::<Closed>())
 }
 
 /// Escapes all control characters except line ends.
@@ -313,7 +328,7 @@ fn read_line(reader: &mut impl BufRead) -> Result<Vec<u8>> {
         reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
         if !line.ends_with(b"\n") {
             ensure!((line.len() as u64) < LINE_BYTES_MAX, UNEXPECTED);
-            bail!(io::Error::other(CLOSED));
+            bail!(io::Error::other(Closed));
         }
         line.truncate(line.trim_ascii_end().len());
     }

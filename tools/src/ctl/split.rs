@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use archive::split::source_count_in;
 
-use super::client::{CLOSED, Link, Server, command};
+use super::client::{Link, Server, command, is_closed};
 use super::members::{Addresses, node_of};
 use super::nodes::tell;
 use super::operator::require_consent;
@@ -54,7 +54,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             }
         }
         let sent = tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink());
-        sent.map_err(|why| match format!("{why:#}").contains(CLOSED) {
+        sent.map_err(|why| match is_closed(&why) {
             true => why.context("another split may be under way. See NODES SPLIT in a moment"),
             false => why,
         })?;
