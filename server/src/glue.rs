@@ -23,8 +23,6 @@ mod values;
 /// A core that uses the real disk. The core and runtime crates do not depend on each other.
 pub(crate) struct DrivenCore(pub Core);
 
-// A default method would hide the method of the wrapped machine.
-#[deny(clippy::missing_trait_methods)]
 impl Machine for DrivenCore {
     type Message = Message;
     type LogDone = LogDone;

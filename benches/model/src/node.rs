@@ -1,14 +1,13 @@
 //! The cores of an empty node, with default settings and a host without files.
 
-use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 
 use base::config::cluster::Cluster;
 use base::config::{Config, Durability};
+use base::machine::doubles::FakeHost;
 use base::machine::host::Host;
-use base::machine::known_peers::{InMemoryPeers, KnownPeers};
+use base::machine::known_peers::InMemoryPeers;
 use base::machine::node::Node;
 use engine::hash::Hasher64;
 use replication::group::restart::Restart;
@@ -68,55 +67,21 @@ pub(crate) fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
     let peers = Arc::new(InMemoryPeers::new(DirectoryId([id as u8; 16])).begin(0));
     let journal = (cores > 1).then(|| JournalHeader::new(CLUSTER_ID, id, JOURNAL_BYTES, 0));
     let device = Arc::new(Device::new(cores, journal));
-    let model_host = ModelHost { peers, device, node: Arc::default() };
-    let host = || -> Box<dyn Host> { Box::new(model_host.clone()) };
+    let shared = Arc::<Node>::default();
+    let host = || -> Box<dyn Host> {
+        Box::new(FakeHost {
+            monotonic_ns: Box::new(clock::virtual_ns),
+            thread_cpu_ns: clock::virtual_ns,
+            acquaintances: peers.clone(),
+            available_bytes: Arc::new(UNLIMITED_BYTES.into()),
+            note_reach: Box::new(|_, _| {}),
+            log_device: Some(Arc::clone(&device)),
+            node: Arc::clone(&shared),
+            can_move_clients: false,
+            keyring: || None,
+            link_credential: None,
+        })
+    };
     let starts = deal_out(&config, recovered, log, id << 32, host);
     starts.into_iter().map(Core::new).collect()
-}
-
-#[derive(Clone)]
-struct ModelHost {
-    peers: Arc<InMemoryPeers>,
-    device: Arc<Device>,
-    node: Arc<Node>,
-}
-
-impl Host for ModelHost {
-    fn node(&self) -> Arc<Node> {
-        self.node.clone()
-    }
-
-    fn monotonic_ns(&self) -> u64 {
-        clock::virtual_ns()
-    }
-
-    fn thread_cpu_ns(&self) -> u64 {
-        clock::virtual_ns()
-    }
-
-    fn sleep_ns(&self, _ns: u64) {}
-
-    fn acquaintances(&self) -> Arc<dyn KnownPeers> {
-        self.peers.clone()
-    }
-
-    fn available_bytes(&self, _directory: &Path) -> io::Result<u64> {
-        Ok(UNLIMITED_BYTES)
-    }
-
-    fn log_device(&self) -> Option<Arc<Device>> {
-        Some(self.device.clone())
-    }
-
-    fn fill_secret(&self, _bytes: &mut [u8]) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn read_text(&self, _path: &Path) -> io::Result<String> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn replace_text(&self, _path: &Path, _text: &str) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
 }

@@ -10,7 +10,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Context;
-use base::machine::io::{ConnId, Input, Machine, Now, Output};
+use base::machine::doubles::SimpleMachine;
+use base::machine::io::{ConnId, Input, Now, Output};
 use memchr::memmem::Finder;
 use runtime::disk::AlignedBytes;
 use runtime::file::call::LogBuffer;
@@ -96,7 +97,7 @@ impl Floor {
     }
 }
 
-impl Machine for Floor {
+impl SimpleMachine for Floor {
     type Message = ();
     type LogDone = Done<NoLog>;
     type LogOperation = Operation<NoLog>;

@@ -113,7 +113,6 @@ impl Heap for ProcessHeap {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl Host for Machine {
     fn monotonic_ns(&self) -> u64 {
         timer::monotonic_ns()

@@ -11,6 +11,7 @@ use base::config::{Config, Durability};
 use base::directory::catalogue::Files;
 use base::directory::orders::StorageOperation;
 use base::limits::FORWARDED_BYTES_MAX;
+use base::machine::doubles::SimpleMachine;
 use base::machine::io::{Input, Machine, Now, Output};
 use engine::hash::Hasher64;
 use replication::group::NodeId;
@@ -61,7 +62,7 @@ impl Talker {
     }
 }
 
-impl Machine for Talker {
+impl SimpleMachine for Talker {
     type Message = Message;
     type LogDone = LogDone;
     type LogOperation = StorageOperation;

@@ -97,45 +97,28 @@ pub trait Host: Send {
     fn thread_cpu_ns(&self) -> u64;
 
     /// The resident memory of the process, and the memory of its machine or container.
-    fn memory_bytes(&self) -> (u64, u64) {
-        (0, 0)
-    }
+    fn memory_bytes(&self) -> (u64, u64);
 
     /// Judges the memory of the process. `data_bytes` is the data of the calling core. Reads
     /// several files, so a core keeps the result while it is valid.
-    fn memory_pressure(
-        &self,
-        _core: u16,
-        _data_bytes: u64,
-        _maxmemory_bytes: u64,
-    ) -> MemoryPressure {
-        MemoryPressure::NONE
-    }
+    fn memory_pressure(&self, core: u16, data_bytes: u64, maxmemory_bytes: u64) -> MemoryPressure;
 
     /// The user and system time of the process.
-    fn cpu_seconds(&self) -> (f64, f64) {
-        (0.0, 0.0)
-    }
+    fn cpu_seconds(&self) -> (f64, f64);
 
-    fn allocator_report(&self) -> String {
-        String::new()
-    }
+    fn allocator_report(&self) -> String;
 
     /// Returns the calling thread's free memory to the system.
-    fn purge_memory(&self) {}
+    fn purge_memory(&self);
 
     /// `None` if the allocator does not support defragmentation.
-    fn heap(&self) -> Option<&'static dyn Heap> {
-        None
-    }
+    fn heap(&self) -> Option<&'static dyn Heap>;
 
     /// Blocks this core (DEBUG SLEEP).
     fn sleep_ns(&self, ns: u64);
 
     /// Blocks this core while it uses its processor (DEBUG SPIN).
-    fn spin_ns(&self, ns: u64) {
-        self.sleep_ns(ns);
-    }
+    fn spin_ns(&self, ns: u64);
 
     /// The peers known to this node.
     fn acquaintances(&self) -> Arc<dyn KnownPeers>;
@@ -144,78 +127,56 @@ pub trait Host: Send {
     fn available_bytes(&self, directory: &Path) -> io::Result<u64>;
 
     /// `None` if the file is missing. A system call: too slow for every turn.
-    fn file_stamp(&self, _path: &Path) -> io::Result<Option<FileStamp>> {
-        Ok(Some(FileStamp::default()))
-    }
+    fn file_stamp(&self, path: &Path) -> io::Result<Option<FileStamp>>;
 
     /// Reports that a core's log is durable up to `record`, so that recovery detects its loss.
-    fn note_reach(&self, _core: u16, _record: Lsn) {}
+    fn note_reach(&self, core: u16, record: Lsn);
 
     /// `None` if nothing but the cores can touch the data directory, or if there is none.
-    fn file_watch(&self) -> Option<Arc<FileWatch>> {
-        None
-    }
+    fn file_watch(&self) -> Option<Arc<FileWatch>>;
 
     /// The device that all cores' logs share. With `None`, each core writes at will.
-    fn log_device(&self) -> Option<Arc<Device>> {
-        None
-    }
+    fn log_device(&self) -> Option<Arc<Device>>;
 
     /// The state that all cores of the node share.
     fn node(&self) -> Arc<Node>;
 
     /// Whether the core's driver delivers a [`super::io::MovedClient`].
-    fn can_move_clients(&self) -> bool {
-        false
-    }
+    fn can_move_clients(&self) -> bool;
 
     /// Records SIGTERM or SHUTDOWN. The server restarts itself to split its shards; this cancels
     /// that restart.
-    fn note_stop_asked(&self) {}
+    fn note_stop_asked(&self);
 
     /// Stops the server and sets its directory aside, so that the next start joins as a new node.
-    fn stop_to_rejoin(&self) {}
+    fn stop_to_rejoin(&self);
 
     /// Records a CONFIG SET, so that it survives the restart for a split.
-    fn note_setting(&self, _name: &str, _value: &[u8]) {}
+    fn note_setting(&self, name: &str, value: &[u8]);
 
     /// Whether a restart would find its settings, files and keys. `None`: ask again with the same
     /// number.
-    fn probe_start(&self, _number: u64) -> Option<Result<(), String>> {
-        Some(Ok(()))
-    }
+    fn probe_start(&self, number: u64) -> Option<Result<(), String>>;
 
     /// The result of the last check in the background.
-    fn restart_obstacle(&self) -> Option<RestartObstacle> {
-        None
-    }
+    fn restart_obstacle(&self) -> Option<RestartObstacle>;
 
     /// Changes the settings of TLS for all cores, and reads their files again. `false`: the result
     /// is unusable, nothing has changed, and the log says why.
-    fn change_tls(&self, _edit: &dyn Fn(&mut TlsSettings)) -> bool {
-        true
-    }
+    fn change_tls(&self, edit: &dyn Fn(&mut TlsSettings)) -> bool;
 
     /// `None` without a certificate.
-    fn tls_figures(&self) -> Option<TlsStats> {
-        None
-    }
+    fn tls_figures(&self) -> Option<TlsStats>;
 
     /// `None` without a `token-issuers-file`.
-    fn keyring(&self) -> Option<&Keyring> {
-        None
-    }
+    fn keyring(&self) -> Option<&Keyring>;
 
     /// `None` without an `audit-log`.
-    fn audit_queue(&self) -> Option<&AuditQueue> {
-        None
-    }
+    fn audit_queue(&self) -> Option<&AuditQueue>;
 
     /// This node's TLS credential for peers; `None` if it cannot encrypt. The first call may block
     /// to write a key file, so a standalone server should not call this.
-    fn link_credential(&self) -> Result<Option<Credential>, String> {
-        Ok(None)
-    }
+    fn link_credential(&self) -> Result<Option<Credential>, String>;
 
     /// Cryptographically secure random bytes, unlike those of a core's generator.
     fn fill_secret(&self, bytes: &mut [u8]) -> io::Result<()>;

@@ -180,35 +180,29 @@ pub trait Machine {
 
     /// Early notice of a disconnect; [`Input::ReceiveEnded`] follows the last bytes. Called before
     /// the turn's mesh messages, which may result from actions after the disconnect.
-    fn on_end_ahead(&mut self, _conn: ConnId) {}
+    fn on_end_ahead(&mut self, conn: ConnId);
 
     /// Whether a mesh message could serve a blocked client, so that [`Machine::on_end_ahead`] is
     /// worth a system call.
-    fn has_blocked_clients(&self) -> bool {
-        false
-    }
+    fn has_blocked_clients(&self) -> bool;
 
     /// A client's verified certificate has these names for its user. Called between
     /// [`Input::Accepted`] and its first bytes.
-    fn on_certified(&mut self, _conn: ConnId, _names: &[Vec<u8>]) {}
+    fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]);
 
     /// The socket of a [`MovedClient`] has arrived. Takes the place of [`Input::Accepted`].
-    fn on_client_moved(&mut self, _conn: ConnId, _client_id: u64) {}
+    fn on_client_moved(&mut self, conn: ConnId, client_id: u64);
 
     /// A connection with another node is encrypted. Called before its first bytes, and again on the
     /// core that it is handed over to.
-    fn on_secured(&mut self, _conn: ConnId, _channel: Channel) {}
+    fn on_secured(&mut self, conn: ConnId, channel: Channel);
 
     /// Whether a long argument is arriving, for which [`Machine::lend_buffer`] would have a buffer.
-    fn awaits_long_word(&mut self, _conn: ConnId) -> bool {
-        false
-    }
+    fn awaits_long_word(&mut self, conn: ConnId) -> bool;
 
     /// A buffer to receive the rest of that argument without a copy, and the number of bytes that
     /// may accumulate before the machine is notified.
-    fn lend_buffer(&mut self, _conn: ConnId) -> Option<(Vec<u8>, usize)> {
-        None
-    }
+    fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)>;
 
     /// Handles one event. Mesh messages come before client bytes: a client may react to another
     /// core's reply, and its command must not overtake what that core sent before replying.
@@ -223,24 +217,18 @@ pub trait Machine {
 
     /// Whether requests wait for something so near that sleeping would add much to it. The runtime
     /// may then poll.
-    fn awaits_prompt_event(&self) -> bool {
-        false
-    }
+    fn awaits_prompt_event(&self) -> bool;
 
     /// The monotonic time by which a client's next request will probably have arrived, if recent
     /// ones have followed their replies closely. The runtime may poll until then.
-    fn next_request_due_ns(&self) -> Option<u64> {
-        None
-    }
+    fn next_request_due_ns(&self) -> Option<u64>;
 
     /// Whether a message between cores is so little work that its sender may run the turn of a
     /// sleeping receiver. The runtime asks both of them. Such a turn has no
     /// [`Machine::on_end_ahead`], so a light message must not serve a blocked client.
-    fn is_light(&self, _message: &Self::Message) -> bool {
-        false
-    }
+    fn is_light(&self, message: &Self::Message) -> bool;
 
     /// The next turns run on the thread of this core, which differs from that of the last turn. Any
     /// I/O in another core's thread costs a wake-up of the machine's own.
-    fn on_thread_changed(&mut self, _core: u16) {}
+    fn on_thread_changed(&mut self, core: u16);
 }

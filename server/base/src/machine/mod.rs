@@ -7,10 +7,11 @@
 //! - [`tls`]: TLS settings and statistics. [`large`]: work for a background thread.
 //! - [`keyring`]: token issuers. [`audit`]: the audit log's queue.
 //! - [`online_split`]: what a node stores about splits. [`busy`]: long turns.
-//! - [`file_watch`]: the files that a restart needs.
+//! - [`file_watch`]: the files that a restart needs. [`doubles`]: stand-ins for tests.
 
 pub mod audit;
 pub mod busy;
+pub mod doubles;
 pub mod exchange;
 pub mod file_watch;
 pub mod founding;

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use base::machine::io::{Input, Machine, Now, OsError, Output};
+use base::machine::doubles::SimpleMachine;
+use base::machine::io::{Input, Now, OsError, Output};
 use tempfile::TempDir;
 
 use super::machines::Block;
@@ -45,7 +46,7 @@ struct Writer {
     stopping: bool,
 }
 
-impl Machine for Writer {
+impl SimpleMachine for Writer {
     type Message = u64;
     type LogDone = Done<Block>;
     type LogOperation = Operation<Block>;
@@ -327,7 +328,7 @@ struct Registered {
     results: Sender<Result<(), OsError>>,
 }
 
-impl Machine for Registered {
+impl SimpleMachine for Registered {
     type Message = u64;
     type LogDone = Done<Block>;
     type LogOperation = Operation<Block>;

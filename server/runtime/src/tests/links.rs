@@ -7,7 +7,8 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
+use base::machine::doubles::SimpleMachine;
+use base::machine::io::{ConnId, Input, Now, OsError, Output, Port};
 use rustix::net::{self, AddressFamily, SocketType, sockopt};
 
 use super::machines::Block;
@@ -91,7 +92,7 @@ impl Talker {
     }
 }
 
-impl Machine for Talker {
+impl SimpleMachine for Talker {
     type Message = u64;
     type LogDone = Done<Block>;
     type LogOperation = Operation<Block>;

@@ -3,7 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::mpsc::Sender;
 
-use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output};
+use base::machine::doubles::SimpleMachine;
+use base::machine::io::{ConnId, Input, Now, OsError, Output};
 
 use crate::disk::AlignedBytes;
 use crate::driver::Drives;
@@ -114,7 +115,7 @@ impl Echo {
     }
 }
 
-impl Machine for Echo {
+impl SimpleMachine for Echo {
     type Message = u64;
     type LogDone = Done<Block>;
     type LogOperation = Operation<Block>;

@@ -2,7 +2,8 @@
 
 use std::sync::mpsc::{Sender, channel};
 
-use base::machine::io::{Input, Machine, Now, Output};
+use base::machine::doubles::SimpleMachine;
+use base::machine::io::{Input, Now, Output};
 
 use super::machines::Block;
 use super::{WAIT_MAX, config, config_with};
@@ -27,7 +28,7 @@ struct PingPong {
     stopping: bool,
 }
 
-impl Machine for PingPong {
+impl SimpleMachine for PingPong {
     type Message = u64;
     type LogDone = Done<Block>;
     type LogOperation = Operation<Block>;
@@ -132,7 +133,7 @@ struct Ticker {
 const TICK_NS: u64 = 2_000_000;
 const TICKS: u32 = 100;
 
-impl Machine for Ticker {
+impl SimpleMachine for Ticker {
     type Message = u64;
     type LogDone = Done<Block>;
     type LogOperation = Operation<Block>;

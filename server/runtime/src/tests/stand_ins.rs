@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, ThreadId};
 
-use base::machine::io::{Input, Machine, Now, Output};
+use base::machine::doubles::SimpleMachine;
+use base::machine::io::{Input, Now, Output};
 
 use super::machines::Block;
 use super::{WAIT_MAX, config};
@@ -52,7 +53,7 @@ struct Relay {
     stopping: bool,
 }
 
-impl Machine for Relay {
+impl SimpleMachine for Relay {
     type Message = u64;
     type LogDone = Done<Block>;
     type LogOperation = Operation<Block>;

@@ -53,8 +53,6 @@ struct Handshakes {
     count_max: usize,
 }
 
-// A default method would hide the method of the wrapped machine.
-#[deny(clippy::missing_trait_methods)]
 impl<M: Machine> Machine for Layer<M> {
     type Message = M::Message;
     type LogDone = M::LogDone;

@@ -71,8 +71,6 @@ struct Handshake {
     received_bytes: usize,
 }
 
-// A default method would hide the method of the wrapped machine.
-#[deny(clippy::missing_trait_methods)]
 impl<M: Machine> Machine for NodeLayer<M> {
     type Message = M::Message;
     type LogDone = M::LogDone;

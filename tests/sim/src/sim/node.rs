@@ -4,19 +4,17 @@ mod completion;
 mod reply_ages;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use base::config::Config;
 use base::directory::orders::StorageOperation;
+use base::machine::doubles::FakeHost;
 use base::machine::founding::GrowthOrder;
 use base::machine::host::Host;
 use base::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
-use base::machine::keyring::Keyring;
-use base::machine::known_peers::{InMemoryPeers, KnownPeers};
+use base::machine::known_peers::InMemoryPeers;
 use base::machine::node::Node as SharedNode;
 use engine::defrag::Defrag;
 use engine::hash::Hasher64;
@@ -24,7 +22,6 @@ use engine::rng::Rng;
 use replication::link::channel::{Channel, Credential};
 use replication::link::hello::DirectoryId;
 use replication::log::LogIdentity;
-use replication::log::device::Device;
 use server::startup::starts::deal_out;
 use server_core::completion::LogDone;
 use server_core::core::Core;
@@ -36,7 +33,7 @@ use server_core::mesh::message::Message;
 use self::completion::to_completion;
 use self::reply_ages::ReplyAges;
 use super::client_moves::MovedSockets;
-use super::disk::{Available, Disk, Reach};
+use super::disk::Disk;
 use super::encryption::Keys;
 use super::holders::Holders;
 use super::hosts::Hosts;
@@ -52,73 +49,6 @@ pub type TurnClock = Arc<AtomicU64>;
 
 /// The peers recorded in a node's directory.
 pub type Known = Arc<InMemoryPeers>;
-
-/// The simulated `Host`. It has no files except the logs.
-struct SimHost {
-    clock: TurnClock,
-    peers: Known,
-    available: Available,
-    reach: Reach,
-    credential: Option<Credential>,
-    device: Option<Arc<Device>>,
-    shared: Arc<SharedNode>,
-}
-
-impl Host for SimHost {
-    fn monotonic_ns(&self) -> u64 {
-        self.clock.load(Ordering::Relaxed)
-    }
-
-    fn thread_cpu_ns(&self) -> u64 {
-        0
-    }
-
-    fn sleep_ns(&self, _ns: u64) {}
-
-    fn acquaintances(&self) -> Arc<dyn KnownPeers> {
-        self.peers.clone()
-    }
-
-    fn available_bytes(&self, _directory: &Path) -> io::Result<u64> {
-        Ok(self.available.load(Ordering::Relaxed))
-    }
-
-    fn note_reach(&self, core: u16, record: replication::ids::Lsn) {
-        self.reach.note(core, record.0);
-    }
-
-    fn can_move_clients(&self) -> bool {
-        true
-    }
-
-    fn node(&self) -> Arc<SharedNode> {
-        Arc::clone(&self.shared)
-    }
-
-    fn log_device(&self) -> Option<Arc<Device>> {
-        self.device.clone()
-    }
-
-    fn keyring(&self) -> Option<&Keyring> {
-        Some(harness::issuer::keyring())
-    }
-
-    fn link_credential(&self) -> Result<Option<Credential>, String> {
-        Ok(self.credential)
-    }
-
-    fn fill_secret(&self, _bytes: &mut [u8]) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn read_text(&self, _path: &Path) -> io::Result<String> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn replace_text(&self, _path: &Path, _text: &str) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-}
 
 pub(crate) const ECONNREFUSED: i32 = 111;
 const EPIPE: i32 = 32;
@@ -313,11 +243,19 @@ impl Node {
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
         let device = disk.journal.begin(config.cores);
         let host = || -> Box<dyn Host> {
-            let (clock, peers) = (clock.clone(), peers.clone());
-            let (available, reach) = (disk.available.clone(), disk.reach.clone());
-            let device = device.clone();
-            let shared = Arc::clone(shared);
-            Box::new(SimHost { clock, peers, available, reach, credential, device, shared })
+            let (clock, reach) = (clock.clone(), disk.reach.clone());
+            Box::new(FakeHost {
+                monotonic_ns: Box::new(move || clock.load(Ordering::Relaxed)),
+                thread_cpu_ns: || 0,
+                acquaintances: peers.clone(),
+                available_bytes: Arc::clone(&disk.available.0),
+                note_reach: Box::new(move |core, record| reach.note(core, record.0)),
+                log_device: device.clone(),
+                node: Arc::clone(shared),
+                can_move_clients: true,
+                keyring: || Some(harness::issuer::keyring()),
+                link_credential: credential,
+            })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
         let sim_core = |core| SimCore {

@@ -13,7 +13,7 @@ use crate::features::Feature;
 
 /// Free bytes, as reported to the node.
 #[derive(Clone, Debug)]
-pub struct Available(Arc<AtomicU64>);
+pub struct Available(pub(crate) Arc<AtomicU64>);
 
 impl Default for Available {
     fn default() -> Available {
