@@ -1,7 +1,7 @@
 //! The product features that a run selects, and those that it was seen to use.
 //!
-//! Both sets belong to the thread, since a run has one thread. A
-//! run without a selection derives each feature from its plan and seed, as its test expects.
+//! The selection is a field of the run's plan. The features in use are noted on the thread, since
+//! disks and nodes find them far below the world.
 
 use std::cell::Cell;
 use std::fmt;
@@ -60,8 +60,18 @@ const NAMES: [&str; 14] = [
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features(u32);
 
+/// The features of a plan. Without a selection, a run derives each feature from its plan and seed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Selection {
+    features: Option<Features>,
+    /// Nodes have value files.
+    pub(crate) tiers: bool,
+    /// Nodes order neither a connection's writes nor its reads at followers. Both link or delay
+    /// entries, which can hide a fault of the layers below them.
+    pub(crate) is_unordered: bool,
+}
+
 thread_local! {
-    static SELECTED: Cell<Option<Features>> = const { Cell::new(None) };
     static ACTIVE: Cell<Features> = const { Cell::new(Features(0)) };
 }
 
@@ -108,34 +118,49 @@ impl Features {
         (0..NAMES.len()).map(|bit| Features(1 << bit)).filter(move |it| self.includes(*it))
     }
 
-    pub(crate) fn is_selected(self) -> bool {
-        SELECTED.get().is_some_and(|selected| selected.includes(self))
-    }
-
     pub(crate) fn mark_active(self) {
         ACTIVE.set(ACTIVE.get().union(self));
     }
 
-    /// Applies to the nodes that `run` starts. Also returns the features that were active.
-    pub(crate) fn select<T>(self, run: impl FnOnce() -> T) -> (T, Features) {
-        let before = SELECTED.replace(Some(self));
+    /// Also returns the features that were active during `run`.
+    pub(crate) fn active_in<T>(run: impl FnOnce() -> T) -> (T, Features) {
         ACTIVE.take();
-        let result = crate::tiering::enabled_if(self.has(Feature::Tiering), run);
-        SELECTED.set(before);
-        (result, ACTIVE.take())
+        (run(), ACTIVE.take())
+    }
+}
+
+impl Selection {
+    pub fn with_tiering(self, tiers: bool) -> Selection {
+        Selection { tiers, ..self }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn unordered(self) -> Selection {
+        Selection { is_unordered: true, ..self }
+    }
+
+    /// `None` if the run has no selection.
+    pub(crate) fn choice(self, feature: Feature) -> Option<bool> {
+        self.features.map(|features| features.has(feature))
+    }
+
+    pub(crate) fn has(self, feature: Feature) -> bool {
+        self.choice(feature) == Some(true)
+    }
+
+    pub(crate) fn shares_connections(self) -> bool {
+        self.features.is_some_and(|features| features.includes(Features::SHARED_CONNECTIONS))
+    }
+}
+
+impl From<Features> for Selection {
+    fn from(features: Features) -> Selection {
+        let tiers = features.has(Feature::Tiering);
+        Selection { features: Some(features), tiers, is_unordered: false }
     }
 }
 
 impl Feature {
-    /// `None` if the run has no selection.
-    pub(crate) fn selection(self) -> Option<bool> {
-        SELECTED.get().map(|features| features.has(self))
-    }
-
-    pub(crate) fn is_selected(self) -> bool {
-        Features::of(&[self]).is_selected()
-    }
-
     pub(crate) fn mark_active(self) {
         Features::of(&[self]).mark_active();
     }

@@ -4,6 +4,7 @@
 use faults::Fault;
 use replication::invariant::enforce_in;
 
+use crate::features::Selection;
 use crate::planted::{configured_for, failure_with};
 use crate::{cluster_sim, sim};
 
@@ -11,8 +12,9 @@ const SEEDS_MAX: u64 = 40;
 
 /// Every seed that fails at all must fail at the assertion, so the first such seed is enough.
 #[track_caller]
-fn check<O>(fault: Fault, violation: &str, run: impl Fn(u64) -> Result<O, String>) {
-    let failure_of = |seed| configured_for(fault, || failure_with(fault, || run(seed)));
+fn check<O>(fault: Fault, violation: &str, run: impl Fn(u64, Selection) -> Result<O, String>) {
+    let failure_of =
+        |seed| configured_for(fault, |features| failure_with(fault, || run(seed, features)));
     let failure = enforce_in(|| (0..SEEDS_MAX).find_map(failure_of)).unwrap_or_default();
     let is_assertion = failure.starts_with("panic: an invariant is broken: ");
     assert!(is_assertion && failure.contains(violation), "{fault:?} causes {failure:?}");
@@ -28,7 +30,9 @@ fn bugs_of_a_node_stop_at_an_assertion() {
         (Fault::CheckpointUnreleased, "a checkpoint has"),
         (Fault::SegmentsReleasedEarly, "no checkpoint has"),
     ] {
-        check(fault, violation, |seed| sim::world::run(sim::planted::plan_to_find(seed)));
+        check(fault, violation, |seed, features| {
+            sim::world::run(sim::world::Plan { features, ..sim::planted::plan_to_find(seed) })
+        });
     }
 }
 
@@ -42,8 +46,9 @@ fn bugs_of_a_cluster_stop_at_an_assertion() {
         (Fault::EffectsKept, "changes beyond"),
         (Fault::ServesAtOnce, "begins to serve"),
     ] {
-        check(fault, violation, |seed| {
-            cluster_sim::world::run(cluster_sim::planted::plan_to_find(fault, seed))
+        check(fault, violation, |seed, features| {
+            let plan = cluster_sim::planted::plan_to_find(fault, seed);
+            cluster_sim::world::run(cluster_sim::plan::Plan { features, ..plan })
         });
     }
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use faults::Fault;
 
-use crate::features::{Feature, Features};
+use crate::features::{Feature, Features, Selection};
 
 /// The faults that need clients with caches and keyspace notifications.
 pub(crate) const OF_CACHES: [Fault; 4] = [
@@ -117,16 +117,13 @@ macro_rules! planted {
 }
 pub(crate) use planted;
 
-/// Gives the nodes that `run` starts a default server's features, and what the fault needs.
-pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce() -> T) -> T {
-    let features = match fault {
-        Fault::ReferenceKept => Features::DEFAULT.with(Feature::Tiering),
-        _ => Features::DEFAULT,
-    };
+/// Gives `run` a default server's features, and what the fault needs.
+pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce(Selection) -> T) -> T {
     match fault {
+        Fault::ReferenceKept => run(Features::DEFAULT.with(Feature::Tiering).into()),
         // Either of these two safeguards keeps a standalone server's last transactions.
-        Fault::GrowsUndecided => Fault::EmptyEntryEnds.plant_in(|| features.select(run).0),
-        _ => features.select(run).0,
+        Fault::GrowsUndecided => Fault::EmptyEntryEnds.plant_in(|| run(Features::DEFAULT.into())),
+        _ => run(Features::DEFAULT.into()),
     }
 }
 

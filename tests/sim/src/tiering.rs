@@ -3,7 +3,6 @@
 //!
 //! Reads take as long as other disk operations, and one in eight fails up to three times.
 
-use std::cell::Cell;
 use std::sync::Arc;
 
 use archive::values::{ValueCiphers, find_values};
@@ -14,30 +13,23 @@ use engine::rng::Rng;
 use engine::tier::{Mode, ValueStore};
 use storage::checkpoints::CheckpointDirectory;
 
-use crate::features::Feature;
+use crate::features::{Feature, Selection};
 use crate::sim::disk::Disk;
 use crate::sim::hosts::Hosts;
 
-thread_local! {
-    static IS_ENABLED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Applies to the nodes that `run` starts.
-pub fn enabled_if<T>(is_enabled: bool, run: impl FnOnce() -> T) -> T {
-    let before = IS_ENABLED.replace(is_enabled);
-    let result = run();
-    IS_ENABLED.set(before);
-    result
-}
-
 /// The settings of a node's next start.
-pub(crate) fn configure(config: &Config, disk: &Disk, rng: &mut Rng) -> Result<Config, String> {
+pub(crate) fn configure(
+    config: &Config,
+    features: Selection,
+    disk: &Disk,
+    rng: &mut Rng,
+) -> Result<Config, String> {
     let mut config = config.clone();
     let tiering = &mut config.tiering;
-    if IS_ENABLED.get() {
+    if features.tiers {
         tiering.mode = match rng.below(5) {
-            0 if Feature::MixedSettings.selection().unwrap_or(true) => Mode::No,
-            1 | 2 if Feature::Eviction.is_selected() => Mode::Yes,
+            0 if features.choice(Feature::MixedSettings).unwrap_or(true) => Mode::No,
+            1 | 2 if features.has(Feature::Eviction) => Mode::Yes,
             _ => Mode::Always,
         };
         tiering.has_incremental_checkpoints = rng.below(2) == 0;
@@ -46,10 +38,10 @@ pub(crate) fn configure(config: &Config, disk: &Disk, rng: &mut Rng) -> Result<C
         tiering.file_bytes_min = 16 << (10 + rng.below(5));
     }
     // Without a limit, the node can do without its cluster's tiering.
-    if IS_ENABLED.get() && tiering.mode == Mode::No && config.maxmemory_bytes == 0 {
+    if features.tiers && tiering.mode == Mode::No && config.maxmemory_bytes == 0 {
         config.overrides.local_settings.push("tiering");
     }
-    if IS_ENABLED.get() || tiering.mode != Mode::No {
+    if features.tiers || tiering.mode != Mode::No {
         let seed = rng.next_u64().wrapping_add(disk.operations() << 32);
         config.tiering.store = Some(open(&config, disk, seed)?);
     }
@@ -75,9 +67,15 @@ fn open(config: &Config, disk: &Disk, seed: u64) -> Result<Arc<ValueStore>, Stri
 }
 
 /// Does what the server's ring and threads do.
-pub(crate) fn run(work: &mut ValueWork, disk: &mut Disk, hosts: &Hosts, has_failed: bool) {
+pub(crate) fn run(
+    work: &mut ValueWork,
+    features: Selection,
+    disk: &mut Disk,
+    hosts: &Hosts,
+    has_failed: bool,
+) {
     let mut rng = Rng::new(disk.operations());
-    let fails = has_failed || IS_ENABLED.get() && rng.below(8) == 0;
+    let fails = has_failed || features.tiers && rng.below(8) == 0;
     disk.values.state().failing_reads = if fails { 1 + rng.below(2) as usize } else { 0 };
     let was_full = disk.values.state().is_full;
     disk.values.state().is_full |= has_failed;

@@ -16,7 +16,7 @@ use simulator::cluster_sim::plan::{Plan, Trouble};
 use simulator::features::Features;
 use simulator::planted::Table;
 use simulator::swarm::{Coverage, Swarm};
-use simulator::{cluster_sim, sim, tiering};
+use simulator::{cluster_sim, sim};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
@@ -246,6 +246,7 @@ fn run_clusters(options: &Options, nodes: u64) -> Result<bool> {
             buggify: options.buggify.unwrap_or(drawn.buggify),
             upgrades: options.upgrades || !options.grows && drawn.upgrades,
             encrypts: options.encrypts || drawn.encrypts,
+            features: drawn.features.with_tiering(options.tiers),
             grows: options.grows || !options.upgrades && drawn.grows,
             forgetful: options.forgetful,
             ..drawn
@@ -266,6 +267,7 @@ fn run_nodes(options: &Options) -> Result<bool> {
             crashes: options.crashes.unwrap_or(drawn.crashes),
             buggify: options.buggify.unwrap_or(drawn.buggify),
             encrypts: options.encrypts || drawn.encrypts,
+            features: drawn.features.with_tiering(options.tiers),
             ..drawn
         }
     };
@@ -320,7 +322,7 @@ fn run_plans<P: Copy + Debug, O: Default + Display>(
             if options.tiers { " --tiers" } else { "" },
             if options.encrypts { " --encrypts" } else { "" }
         );
-        let run = || tiering::enabled_if(options.tiers, || run(plan));
+        let run = || run(plan);
         let Some(outcome) = run_reported(seed, &flags, format!("{plan:?}"), run) else {
             return Ok(false);
         };

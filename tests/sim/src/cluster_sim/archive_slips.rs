@@ -39,7 +39,8 @@ impl World {
         cluster.detached = true;
         cluster.epoch += 1;
         cluster.names = Vec::new();
-        let mut copy = match Node::start(&config, node.disk.durable(), &mut self.rng) {
+        let disk = node.disk.durable();
+        let mut copy = match Node::start(&config, self.plan.features, disk, &mut self.rng) {
             Err(_) if original.is_rotten => return Ok(()),
             started => started.map_err(|refused| refused.message)?,
         };

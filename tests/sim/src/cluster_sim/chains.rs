@@ -184,8 +184,8 @@ impl World {
 
     /// With spread leaders, order holds only within a slot.
     pub(super) fn add_chain_probes(&mut self) {
-        let is_ordered = Feature::OrderedWrites.selection().unwrap_or(true);
-        if !self.plan.spreads && is_ordered && crate::ordering::is_enabled() {
+        let is_ordered = self.plan.features.choice(Feature::OrderedWrites).unwrap_or(true);
+        if !self.plan.spreads && is_ordered && !self.plan.features.is_unordered {
             self.add_probes([Probe::WritesChain, Probe::ReadsChain, Probe::ReadsChain]);
         }
     }

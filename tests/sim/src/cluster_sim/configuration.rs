@@ -89,7 +89,7 @@ pub(crate) fn of_node(
         if plan.forgetful { with_short_retention(config, &mut catch_up) } else { config };
     let serves_stale_data = !plan.rights || plan.probes_leaders_only();
     config.stale_reads = if serves_stale_data { StaleReads::Yes } else { StaleReads::No };
-    crate::sim::client_moves::configure(&mut config, plan.seed);
+    crate::sim::client_moves::configure(&mut config, plan.seed, plan.features);
     super::probes::configure(&mut config, plan, number);
     super::founder::configure(&mut config, plan, number);
     super::documents::configure(&mut config, plan);
@@ -109,8 +109,8 @@ pub(crate) fn of_node(
         config.archive.standby.location = "primary".repeat(hosts.begins_as_standby.into());
         super::standby::configure(&mut config, plan, hosts.begins_as_standby);
     }
-    let lacks_keys = match Feature::MixedSettings.selection() {
-        Some(_) => deviates(number) && Rng::new(plan.seed).below(2) == 0,
+    let lacks_keys = match plan.features.choice(Feature::MixedSettings) {
+        Some(_) => deviates(number, plan) && Rng::new(plan.seed).below(2) == 0,
         None => (plan.seed ^ number as u64).is_multiple_of(4),
     };
     if harness::encryption::is_on() || plan.encrypts && !lacks_keys {
@@ -127,22 +127,22 @@ pub(crate) fn authenticates(plan: &Plan) -> bool {
 }
 
 /// Whether this node's settings and disk differ from those of the others.
-pub(crate) fn deviates(number: usize) -> bool {
-    number == 1 && Feature::MixedSettings.is_selected()
+pub(crate) fn deviates(number: usize, plan: &Plan) -> bool {
+    number == 1 && plan.features.has(Feature::MixedSettings)
 }
 
 pub(super) fn journal(number: usize, plan: &Plan) -> Journal {
     let seed = plan.seed.wrapping_add(number as u64 / 2);
-    match deviates(number) {
-        true => Journal::new(!Feature::Journal.is_selected(), seed),
-        false => Journal::for_seed(seed),
+    match deviates(number, plan) {
+        true => Journal::new(!plan.features.has(Feature::Journal), seed),
+        false => Journal::for_seed(seed, plan.features),
     }
 }
 
 fn configure_features(config: &mut Config, plan: &Plan, number: usize) {
-    config.orders_writes = Feature::OrderedWrites.selection().unwrap_or(true);
+    config.orders_writes = plan.features.choice(Feature::OrderedWrites).unwrap_or(true);
     super::feature_probes::configure(config, plan);
-    for (name, value) in DEVIATIONS.into_iter().filter(|_| deviates(number)) {
+    for (name, value) in DEVIATIONS.into_iter().filter(|_| deviates(number, plan)) {
         // That workload counts its steps by the length of an event stream.
         if !(plan.documents && name == "event-stream-max-length") {
             config.set(name, value).expect("the value is valid");

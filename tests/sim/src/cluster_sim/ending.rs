@@ -61,8 +61,8 @@ impl World {
 
     pub(super) fn check_history(&mut self) -> Result<(), String> {
         self.history.disks_were_full = self.outcome.disks_full > 0
-            || Feature::SmallDisk.is_selected()
-            || Feature::Eviction.is_selected();
+            || self.plan.features.has(Feature::SmallDisk)
+            || self.plan.features.has(Feature::Eviction);
         self.history.check()
     }
 
@@ -70,7 +70,8 @@ impl World {
         Feature::Splits.mark_active_if(self.outcome.splits > 0);
         Feature::SpreadLeaders.mark_active_if(self.outcome.spread > 0);
         Feature::Archive.mark_active_if(self.outcome.restored > 0);
-        let has_led = |is_deviant| self.leaders.values().any(|it| deviates(*it) == is_deviant);
+        let has_led =
+            |is_deviant| self.leaders.values().any(|it| deviates(*it, &self.plan) == is_deviant);
         Feature::MixedSettings.mark_active_if(has_led(true) && has_led(false));
     }
 
@@ -122,7 +123,7 @@ impl World {
 
     pub(crate) fn start_all_again(&mut self) -> Result<(), String> {
         // Clients give up, so only a shutdown reveals a reply that would never come.
-        if Feature::Sessions.is_selected() && self.plan.seed.is_multiple_of(2) {
+        if self.plan.features.has(Feature::Sessions) && self.plan.seed.is_multiple_of(2) {
             (0..self.machines.len()).for_each(|machine| self.stop_gracefully(machine));
         }
         self.run_until(SHUTDOWN_NS_MAX, "a shutdown", |world| {

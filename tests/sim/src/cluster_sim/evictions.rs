@@ -37,7 +37,7 @@ impl World {
         limit_before: u64,
     ) -> Result<(), String> {
         let host = &self.machines[machine];
-        let Some(node) = host.node().filter(|_| Feature::Eviction.is_selected()) else {
+        let Some(node) = host.node().filter(|_| self.plan.features.has(Feature::Eviction)) else {
             return Ok(());
         };
         let (mut has_evicted, mut last_key_bytes) = (false, 0);

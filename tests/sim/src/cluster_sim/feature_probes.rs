@@ -34,7 +34,7 @@ pub(super) enum FeatureProbe {
 }
 
 pub(crate) fn configure(config: &mut Config, plan: &Plan) {
-    if Feature::Eviction.is_selected() {
+    if plan.features.has(Feature::Eviction) {
         let policies = [Policy::VolatileLru, Policy::VolatileTtl, Policy::VolatileRandom];
         config.eviction.policy = policies[Rng::new(plan.seed ^ 0xE71C).below(3) as usize];
         config.maxmemory_bytes = FIRST_LIMIT_BYTES;
@@ -46,14 +46,14 @@ pub(crate) fn configure(config: &mut Config, plan: &Plan) {
 
 /// The workload of `documents` has its own class, and counts the entries of its stream.
 fn streams_all_events(plan: &Plan) -> bool {
-    Feature::EventStreams.is_selected() && !plan.documents
+    plan.features.has(Feature::EventStreams) && !plan.documents
 }
 
 impl World {
     pub(super) fn add_feature_probes(&mut self) {
         let probes = [
-            Feature::Eviction.is_selected().then_some(FeatureProbe::FillsMemory),
-            Feature::Eviction.is_selected().then_some(FeatureProbe::SetsLimit),
+            self.plan.features.has(Feature::Eviction).then_some(FeatureProbe::FillsMemory),
+            self.plan.features.has(Feature::Eviction).then_some(FeatureProbe::SetsLimit),
             streams_all_events(&self.plan).then_some(FeatureProbe::ReadsEvents),
         ];
         for probe in probes.into_iter().flatten() {
@@ -139,7 +139,7 @@ impl World {
             }
             (FeatureProbe::ReadsEvents, None) => {
                 // A deviating node may lead before its file is outvoted.
-                let deviation = if Feature::MixedSettings.is_selected() {
+                let deviation = if self.plan.features.has(Feature::MixedSettings) {
                     DEVIATING_LEN_MAX
                 } else {
                     usize::MAX

@@ -23,6 +23,7 @@ use replication::version::Version;
 use super::configuration;
 use super::plan::Plan;
 use super::spoiling::CheckpointFaults;
+use crate::features::Selection;
 use crate::sim::disk::{Disk, small_capacity_bytes};
 use crate::sim::hosts::Hosts;
 use crate::sim::journal::Journal;
@@ -49,6 +50,7 @@ struct Slot {
 }
 
 pub struct Machine {
+    features: Selection,
     /// The journal with which each start begins.
     journal: Journal,
     /// The size of a small disk.
@@ -141,8 +143,14 @@ impl Machine {
         let config = configuration::of_node(number, plan, keeps_whole_log, hosts, rng);
         let shards = usize::from(plan.shards);
         Machine {
+            features: plan.features,
             journal: configuration::journal(number, plan),
-            capacity_bytes: small_capacity_bytes(&config, plan.cores.into(), plan.seed),
+            capacity_bytes: small_capacity_bytes(
+                &config,
+                plan.cores.into(),
+                plan.seed,
+                plan.features,
+            ),
             credential: None,
             encrypts: configuration::authenticates(plan),
             barred_behind: None,
@@ -291,6 +299,7 @@ impl Machine {
         archive.standby.sealed_archive = seal.map(|_| archive.location.clone());
         let started = Node::start_among_peers(
             &self.config,
+            self.features,
             disk,
             rng,
             self.clock.clone(),

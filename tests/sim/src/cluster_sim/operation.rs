@@ -6,7 +6,7 @@ use harness::client::encode;
 use super::documents;
 use super::history::Observed;
 use super::transaction::Transaction;
-use crate::features::Feature;
+use crate::features::{Feature, Selection};
 use crate::sim::client::Reply;
 use crate::sim::tally;
 
@@ -277,7 +277,7 @@ pub(crate) const WATCHED: &str = "a watched key has changed";
 
 /// Returns the reason if the replies show that the operation had no effect. A PUBLISH after a
 /// refused write may still have run.
-pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
+pub fn refusal(replies: &[Reply], features: Selection) -> Result<Option<&str>, String> {
     if let [Reply::Integer(_), Reply::Error(_)] = replies {
         // Only the PUBLISH was refused: the leader stepped down after the push.
         return Ok(None);
@@ -331,7 +331,7 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
     ]
     .iter()
     .any(|word| first.starts_with(word))
-        || first.starts_with("OOM ") && Feature::Eviction.is_selected();
+        || first.starts_with("OOM ") && features.has(Feature::Eviction);
     if is_expected { Ok(Some(first)) } else { Err(format!("an error nobody expects: {first}")) }
 }
 

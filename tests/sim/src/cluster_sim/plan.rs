@@ -3,10 +3,13 @@
 use base::limits::ELECTION_TIMEOUT_MS;
 use engine::rng::Rng;
 
+use crate::features::Selection;
+
 /// Everything else comes from the seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub seed: u64,
+    pub features: Selection,
     pub nodes: u64,
     pub shards: u16,
     /// Each boot picks a core count up to this.
@@ -90,6 +93,7 @@ impl Plan {
         let (election_timeout_ms, retimed) = Plan::timeouts_of(seed);
         Plan {
             seed,
+            features: Selection::default(),
             nodes,
             shards: if is_wide { 16 } else { 1 + (seed % 3) as u16 * 2 },
             cores: if is_wide { 16 } else { 1 + (seed / 3 % 3) as u16 },

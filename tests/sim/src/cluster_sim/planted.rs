@@ -147,6 +147,7 @@ pub fn plan(seed: u64) -> Plan {
     let cores = 1 + (seed / 3 % 3) as u16;
     Plan {
         seed,
+        features: Default::default(),
         nodes,
         shards,
         cores,
@@ -447,7 +448,7 @@ pub(crate) fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
         false => plan_to_find(fault, seed),
     };
     let run = if OF_STANDBYS.contains(&fault) { super::standby::run } else { run };
-    configured_for(fault, || {
-        try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
+    configured_for(fault, |features| {
+        try_plan_expecting((fault, expected_violation(fault)), seed, Plan { features, ..plan }, run)
     })
 }

@@ -143,6 +143,7 @@ impl World {
                 number,
                 reply,
                 sent_ns >= self.history.leases_hold_ns(),
+                self.plan.features,
             )?,
             (Probe::SetsConfig, _) if number > 0 => self.probes.confirmed.push(number),
             (Probe::ReadsConfig, _) => {

@@ -5,7 +5,7 @@
 
 use engine::rng::Rng;
 
-use crate::features::Feature;
+use crate::features::{Feature, Selection};
 use crate::sim::client::Reply;
 
 const KEYS: usize = 6;
@@ -100,6 +100,7 @@ impl Searches {
         step: u64,
         reply: &Reply,
         is_current: bool,
+        features: Selection,
     ) -> Result<(), String> {
         let (parameter, floors) = self.steps[step as usize];
         let is_valid = match (role, reply) {
@@ -121,7 +122,7 @@ impl Searches {
                 let scanned = parts[1..].iter().map(|it| number(it).filter(|it| *it == parameter));
                 let is_refusal = |text: &str| {
                     text.ends_with("no such index")
-                        || text.starts_with("OOM ") && Feature::Eviction.is_selected()
+                        || text.starts_with("OOM ") && features.has(Feature::Eviction)
                 };
                 matches!(&parts[0], Reply::Error(text) if is_refusal(text))
                     || documents(&parts[0]).is_some_and(|found| scanned.eq(found))

@@ -11,7 +11,7 @@ use super::sessions::Role;
 use super::talk::redirect_target;
 use super::wires::End;
 use super::world::{Event, World};
-use crate::features::{Feature, Features};
+use crate::features::Feature;
 use crate::sim::client::Reply;
 use crate::sim::shared_client::{Conditions, FAULT_DELAY_NS_MAX, Refusal, SharedClient};
 
@@ -37,7 +37,9 @@ pub(super) struct SharedRole {
 
 impl World {
     pub(super) fn add_shared_clients(&mut self) {
-        for shared in SharedClient::all(self.plan.seed, PAUSE_NS_MAX, self.plan.spreads) {
+        for shared in
+            SharedClient::all(self.plan.seed, self.plan.features, PAUSE_NS_MAX, self.plan.spreads)
+        {
             let mut client = Client::listener();
             let role = SharedRole {
                 client: shared,
@@ -105,7 +107,7 @@ impl World {
     fn has_cause_to_refuse(&self, text: &str) -> bool {
         let causes = [
             (IN_DOUBT, !self.has_only_hand_overs()),
-            ("OOM ", Feature::Eviction.is_selected()),
+            ("OOM ", self.plan.features.has(Feature::Eviction)),
             ("MISCONF ", self.may_have_lacked_space()),
             ("BUSY ", self.may_be_busy()),
             ("MOVED ", self.plan.redirects),
@@ -115,7 +117,7 @@ impl World {
         ];
         match causes.into_iter().find(|(error, _)| text.contains(error)) {
             Some((_, has_cause)) => has_cause,
-            None => refusal(&[Reply::Error(text.into())]).is_ok(),
+            None => refusal(&[Reply::Error(text.into())], self.plan.features).is_ok(),
         }
     }
 
@@ -130,7 +132,7 @@ impl World {
     }
 
     pub(super) fn note_shared_refusal(&mut self, wire: u64, bytes: &[u8]) {
-        if Features::SHARED_CONNECTIONS.is_selected()
+        if self.plan.features.shares_connections()
             && self.wires.get_mut(wire).is_some_and(|it| matches!(it.ends[0], End::Client(_)))
             && bytes.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"-"))
         {
@@ -140,7 +142,7 @@ impl World {
 
     /// Delays each fault once, until requests are in flight. Returns whether it has done so now.
     pub(super) fn delay_fault_for_bursts(&mut self) -> bool {
-        self.shared_clients.is_fault_delayed ^= Features::SHARED_CONNECTIONS.is_selected();
+        self.shared_clients.is_fault_delayed ^= self.plan.features.shares_connections();
         if self.shared_clients.is_fault_delayed {
             self.wake_shared_clients(SharedClient::end_pause);
             let delay_ns = self.rng.below(FAULT_DELAY_NS_MAX);
@@ -195,14 +197,14 @@ impl World {
     }
 
     pub(super) fn may_have_lacked_space(&self) -> bool {
-        self.outcome.disks_full > 0 || Feature::SmallDisk.is_selected()
+        self.outcome.disks_full > 0 || self.plan.features.has(Feature::SmallDisk)
     }
 
     fn conditions(&self) -> Conditions {
-        let (outcome, may_evict) = (&self.outcome, Feature::Eviction.is_selected());
+        let (outcome, may_evict) = (&self.outcome, self.plan.features.has(Feature::Eviction));
         // With spread leaders, each client keeps to one slot.
         let is_ordered = self.plan.spreads
-            || Feature::OrderedWrites.is_selected() && crate::ordering::is_enabled();
+            || self.plan.features.has(Feature::OrderedWrites) && !self.plan.features.is_unordered;
         // These refusals may wait behind an earlier reply, and end with their node.
         let may_refuse = may_evict || self.may_have_lacked_space() || outcome.leaps > 0;
         // A paused turn has an old time, and each leader has a clock of its own.

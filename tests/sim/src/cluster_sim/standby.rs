@@ -50,7 +50,7 @@ struct Pair {
 
 /// Gives some standbys a limit under which they would evict every key.
 pub(super) fn configure(config: &mut Config, plan: &Plan, is_standby: bool) {
-    if is_standby && plan.seed % 4 == 3 && !Feature::Eviction.is_selected() {
+    if is_standby && plan.seed % 4 == 3 && !plan.features.has(Feature::Eviction) {
         config.maxmemory_bytes = 1;
         config.set("maxmemory-policy", "allkeys-random").expect("the policy exists");
     }

@@ -13,6 +13,7 @@ use super::scripted::{on_seeds, quiet_plan};
 use super::tests::plan;
 use super::wires::End;
 use super::world::World;
+use crate::features::Selection;
 use crate::planted::assert_detects;
 use crate::sim::client::Reply;
 
@@ -57,14 +58,14 @@ pub(super) fn stall_peer_links(world: &mut World, machine: usize, core: u16) -> 
 /// The leader dies with transaction parts replicated in shard 1 but not in shard 0. Its successor's
 /// first entry takes a lost part's index. A follower that has this entry only in a checkpoint must
 /// then resolve the transactions. Returns whether the seed reached this scenario.
-fn lose_transaction_parts(seed: u64) -> Result<bool, String> {
+fn lose_transaction_parts(seed: u64, features: Selection) -> Result<bool, String> {
     let nodes = 3;
     let shards = 2;
     let cores = 2;
     let operations = 1_000;
     let (kinds, transactions_percent) = (0, 100);
     let plan = Plan { nodes, shards, cores, operations, kinds, ..plan(seed) };
-    let mut world = World::new(Plan { transactions_percent, ..plan })?;
+    let mut world = World::new(Plan { features, transactions_percent, ..plan })?;
     world.run_for(2_000 * MS)?;
     let Some((_, first)) = leader_of(&world, 0) else { return Ok(false) };
     let before = leader_of(&world, 1);
@@ -105,8 +106,8 @@ fn lose_transaction_parts(seed: u64) -> Result<bool, String> {
 /// Few seeds reach the scenario, and which ones do changes with the timing of the code.
 fn run_all_seeds() -> Result<usize, String> {
     (0..PLANTED_SEEDS.start).try_fold(0, |times, seed| {
-        let was_reached =
-            lose_transaction_parts(seed).map_err(|error| format!("seed {seed}: {error}"))?;
+        let was_reached = lose_transaction_parts(seed, Selection::default())
+            .map_err(|error| format!("seed {seed}: {error}"))?;
         Ok(times + usize::from(was_reached))
     })
 }
@@ -118,9 +119,8 @@ fn checkpoints_say_where_their_shards_have_ended() {
     assert!(times > 0, "it never came to be");
     println!("{times} seeds have reached the scenario");
     assert_detects(Fault::EndUnsaid, WRONG_DATA, || {
-        crate::ordering::disabled(|| {
-            PLANTED_SEEDS.clone().try_for_each(|seed| lose_transaction_parts(seed).map(drop))
-        })
+        let features = Selection::default().unordered();
+        PLANTED_SEEDS.clone().try_for_each(|seed| lose_transaction_parts(seed, features).map(drop))
     });
 }
 

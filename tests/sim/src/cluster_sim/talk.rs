@@ -474,7 +474,7 @@ impl World {
             let is_ok = matches!(first_reply, Reply::Simple(_));
             return is_ok.then_some(None).ok_or(format!("READONLY was answered {first_reply:?}"));
         };
-        if let Some(text) = refusal(&pending.replies)? {
+        if let Some(text) = refusal(&pending.replies, self.plan.features)? {
             let is_for_readers = text.starts_with(UNALIGNED)
                 || text.starts_with(STANDBY_LOADING) && !self.is_standby();
             if is_for_readers && !self.clients[client].reader {

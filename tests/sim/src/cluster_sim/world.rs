@@ -226,7 +226,7 @@ impl World {
         let mut rng = Rng::new(plan.seed);
         let count = if plan.grows { 1 } else { plan.nodes as usize };
         // Without `roomy`, a lagging node may need entries that the logs have dropped.
-        let roomy = rng.below(3) > 0 && !Feature::SmallDisk.is_selected();
+        let roomy = rng.below(3) > 0 && !plan.features.has(Feature::SmallDisk);
         let machines =
             (0..count).map(|number| Machine::new(number, &plan, roomy, &hosts, &mut rng));
         let machines = machines.collect();

@@ -7,10 +7,12 @@ use base::config::Config;
 use base::machine::io::{ConnId, Machine};
 use server_core::core::Core;
 
+use crate::features::Selection;
+
 /// With some seeds, a client moves after its first command for another core. Like ordering, that is
 /// off for the planted faults of other layers.
-pub(crate) fn configure(config: &mut Config, seed: u64) {
-    if seed % 13 >= 8 && crate::ordering::is_enabled() {
+pub(crate) fn configure(config: &mut Config, seed: u64, features: Selection) {
+    if seed % 13 >= 8 && !features.is_unordered {
         config.client_move_threshold = 1;
     }
 }

@@ -10,7 +10,7 @@ use replication::log::journal::{JournalHeader, read_journal};
 use replication::log::limits::{BLOCK_BYTES, JOURNAL_WRITE_PARTS, SLOW_WRITE_NS};
 
 use super::disk::Segments;
-use crate::features::Feature;
+use crate::features::{Feature, Selection};
 
 /// In a run that selects no features, smaller seeds have a device that is never the limit.
 const FIRST_SHARING_SEED: u64 = 1 << 20;
@@ -28,8 +28,8 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    pub(crate) fn for_seed(seed: u64) -> Journal {
-        if let Some(has_file) = Feature::Journal.selection() {
+    pub(crate) fn for_seed(seed: u64, features: Selection) -> Journal {
+        if let Some(has_file) = features.choice(Feature::Journal) {
             return Journal::new(has_file, seed);
         }
         let thresholds = [None, Some(0), Some(0), Some(10_000), Some(200_000)];

@@ -1,5 +1,6 @@
 //! A manually stepped node whose disk completes operations on demand, for tests of limits.
 
+use crate::features::Selection;
 use std::collections::BTreeMap;
 
 use base::config::Config;
@@ -50,7 +51,7 @@ impl ManualDriver {
 
     /// Starts the node without running a turn.
     pub(crate) fn begin(config: Config, disk: Disk, clients: u32) -> ManualDriver {
-        let node = Node::start(&config, disk, &mut Rng::new(5));
+        let node = Node::start(&config, Selection::default(), disk, &mut Rng::new(5));
         let node = node.map_err(|refusal| refusal.message).expect("it starts");
         let (received, messages) = (BTreeMap::new(), BTreeMap::new());
         let disk = Vec::new();

@@ -39,7 +39,7 @@ use super::holders::Holders;
 use super::hosts::Hosts;
 pub use super::recovery::identity_of;
 pub(crate) use super::recovery::recover_disk;
-use crate::features::Feature;
+use crate::features::{Feature, Selection};
 
 pub const IDENTITY: LogIdentity = LogIdentity { cluster: 0x51, node: 1, core: 0 };
 
@@ -146,6 +146,7 @@ pub struct RefusedStart {
 }
 
 pub struct Node {
+    features: Selection,
     cores: Vec<SimCore>,
     keys: Option<Keys>,
     holders: Holders,
@@ -167,21 +168,27 @@ pub struct Node {
 
 impl Node {
     /// Starts from what is on the disk, as the server does.
-    pub fn start(config: &Config, disk: Disk, rng: &mut Rng) -> Result<Node, Box<RefusedStart>> {
+    pub fn start(
+        config: &Config,
+        features: Selection,
+        disk: Disk,
+        rng: &mut Rng,
+    ) -> Result<Node, Box<RefusedStart>> {
         let peers = Arc::new(InMemoryPeers::new(DirectoryId([1; 16])));
-        Node::start_with(config, disk, rng, (TurnClock::default(), peers, None), false)
+        Node::start_with(config, features, disk, rng, (TurnClock::default(), peers, None), false)
     }
 
     /// Starts a cluster node, whose clock can advance within a turn.
     pub fn start_among_peers(
         config: &Config,
+        features: Selection,
         disk: Disk,
         rng: &mut Rng,
         clock: TurnClock,
         peers: Known,
         credential: Option<Credential>,
     ) -> Result<Node, Box<RefusedStart>> {
-        Node::start_with(config, disk, rng, (clock, peers, credential), true)
+        Node::start_with(config, features, disk, rng, (clock, peers, credential), true)
     }
 
     /// `None` while some cores have switched to the shards of a split, and others have not.
@@ -192,13 +199,14 @@ impl Node {
 
     fn start_with(
         config: &Config,
+        features: Selection,
         mut disk: Disk,
         rng: &mut Rng,
         world: (TurnClock, Known, Option<Credential>),
         has_peers: bool,
     ) -> Result<Node, Box<RefusedStart>> {
         let shared = Arc::default();
-        match Node::recover(config, &mut disk, rng, world, &shared) {
+        match Node::recover(config, features, &mut disk, rng, world, &shared) {
             Ok((sim_cores, keys)) => {
                 let mesh_waiting = 0;
                 let wall_ahead_ms = 0;
@@ -206,6 +214,7 @@ impl Node {
                 let mut holders = Holders::default();
                 sim_cores.iter().for_each(|it| holders.count_core(&it.core, 1));
                 Ok(Node {
+                    features,
                     holders,
                     moved: MovedSockets::default(),
                     reply_ages: ReplyAges::default(),
@@ -226,6 +235,7 @@ impl Node {
 
     fn recover(
         config: &Config,
+        features: Selection,
         disk: &mut Disk,
         rng: &mut Rng,
         (clock, peers, credential): (TurnClock, Known, Option<Credential>),
@@ -233,7 +243,7 @@ impl Node {
     ) -> Result<(Vec<SimCore>, Option<Keys>), String> {
         let seeds = disk.hash_seeds.unwrap_or_else(|| std::array::from_fn(|_| rng.next_u64()));
         let hasher = Hasher64::new(seeds);
-        let config = &crate::tiering::configure(config, disk, rng)?;
+        let config = &crate::tiering::configure(config, features, disk, rng)?;
         let recovered = recover_disk(config, disk, hasher)?;
         let identity = identity_of(config).log(0);
         let seed = rng.next_u64();
@@ -269,7 +279,7 @@ impl Node {
         if disk.journal.is_of_earlier_release() {
             cores.iter_mut().for_each(Core::assume_readers);
         }
-        if !crate::ordering::is_enabled() {
+        if features.is_unordered {
             cores.iter_mut().for_each(Core::disable_ordering);
         }
         Ok((cores.into_iter().map(sim_core).collect(), keys))
@@ -313,14 +323,15 @@ impl Node {
     /// Completes a disk operation successfully.
     pub fn finish_disk(&mut self, core: u16, operation: u64) {
         let ended = self.disk.finish(core, operation);
-        let done = to_completion(&mut self.disk, &self.hosts, ended, Ok(()));
+        let done = to_completion(&mut self.disk, &self.hosts, self.features, ended, Ok(()));
         self.add(core, QueuedInput::Log(done));
     }
 
     /// Ends a disk operation of a core with an error.
     pub(crate) fn fail_disk(&mut self, core: u16, operation: u64, errno: i32, rng: &mut Rng) {
         let ended = self.disk.fail(core, operation, rng);
-        let done = to_completion(&mut self.disk, &self.hosts, ended, Err(OsError(errno)));
+        let done =
+            to_completion(&mut self.disk, &self.hosts, self.features, ended, Err(OsError(errno)));
         self.add(core, QueuedInput::Log(done));
     }
 
@@ -376,7 +387,14 @@ impl Node {
             self.holders.check();
         }
         if is_running {
-            self.reply_ages.check(core, self.cores[usize::from(core)].core.see(), &effects, now_ns);
+            if self.features.shares_connections() {
+                self.reply_ages.check(
+                    core,
+                    self.cores[usize::from(core)].core.see(),
+                    &effects,
+                    now_ns,
+                );
+            }
         }
         effects.extend(self.moved.take_wakeups(core).map(Effect::Mesh));
         effects.extend(wake.map(Effect::Wake));

@@ -95,7 +95,7 @@ pub(crate) fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
         _ if OF_JOURNAL.contains(&fault) => Plan { crashes: 6, ..crashing },
         _ => plan,
     };
-    configured_for(fault, || {
-        try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
+    configured_for(fault, |features| {
+        try_plan_expecting((fault, expected_violation(fault)), seed, Plan { features, ..plan }, run)
     })
 }

@@ -1,6 +1,7 @@
 //! A node with an instant disk and network, and one synchronous client. Tests use it to prepare a
 //! disk state, or to drive a core to a limit.
 
+use crate::features::Selection;
 use std::collections::VecDeque;
 
 use base::config::Config;
@@ -30,8 +31,8 @@ pub(crate) struct InstantNode {
 impl InstantNode {
     /// A start; the client is on core 0.
     pub(crate) fn start(config: &Config, disk: Disk) -> Result<InstantNode, String> {
-        let node =
-            Node::start(config, disk, &mut Rng::new(7)).map_err(|refusal| refusal.message)?;
+        let node = Node::start(config, Selection::default(), disk, &mut Rng::new(7))
+            .map_err(|refusal| refusal.message)?;
         let cores = node.cores();
         let (received, wakes) = (Vec::new(), vec![None; usize::from(cores)]);
         let mut instance =

@@ -13,7 +13,7 @@ use harness::client::encode;
 use server_core::failover::lead::IN_DOUBT;
 
 use super::client::{Reply, parse};
-use crate::features::Features;
+use crate::features::{Features, Selection};
 
 /// The most requests in flight, for each client of a run.
 const IN_FLIGHT_MAX: [usize; 3] = [32, 8, 1];
@@ -124,7 +124,12 @@ struct KeySet {
 
 impl SharedClient {
     /// The clients of a run. With `has_one_slot`, all keys of a client share a hash tag.
-    pub(crate) fn all(seed: u64, pause_ns_max: u64, has_one_slot: bool) -> Vec<SharedClient> {
+    pub(crate) fn all(
+        seed: u64,
+        features: Selection,
+        pause_ns_max: u64,
+        has_one_slot: bool,
+    ) -> Vec<SharedClient> {
         let client = |(in_flight_max, number): (usize, u64)| {
             let mut rng = Rng::new(seed ^ 0x5AA2_ED00 ^ number << 48);
             let name = format!("shared{number}:{}", rng.below(1 << 30));
@@ -144,8 +149,7 @@ impl SharedClient {
                 is_auditing: false,
             }
         };
-        let count =
-            if Features::SHARED_CONNECTIONS.is_selected() { IN_FLIGHT_MAX.len() } else { 0 };
+        let count = if features.shares_connections() { IN_FLIGHT_MAX.len() } else { 0 };
         IN_FLIGHT_MAX.into_iter().zip(0..).take(count).map(client).collect()
     }
 

@@ -21,12 +21,13 @@ use super::node::{Effect, Node, QueuedInput};
 use super::outcome::Outcome;
 use super::shared_client::SharedClient;
 use super::workload::{COUNTERS, Operation, QUEUES};
-use crate::features::Feature;
+use crate::features::{Feature, Selection};
 
 /// What a seed is run with; everything else comes from the seed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Plan {
     pub seed: u64,
+    pub features: Selection,
     pub clients: usize,
     pub operations: usize,
     pub crashes: usize,
@@ -46,6 +47,7 @@ impl Plan {
     pub fn of_seed(seed: u64) -> Plan {
         Plan {
             seed,
+            features: Selection::default(),
             clients: 6,
             operations: 400,
             crashes: (seed % 4) as usize,
@@ -145,7 +147,7 @@ fn run_plan(plan: Plan) -> Result<Outcome, String> {
     world.audit_shared_clients()?;
     world.outcome.journal_pieces = world.node.disk.journal.piece_count();
     world.finish()?;
-    if Feature::EventStreams.is_selected() {
+    if plan.features.has(Feature::EventStreams) {
         super::events::look_for_stream(&world.config, &world.node.disk)?;
     }
     world.outcome.virtual_ns = world.now_ns;
@@ -179,7 +181,7 @@ impl World {
             checkpoint_bytes_per_second: rng.below(2) * 100_000_000,
             ..Config::default()
         };
-        super::client_moves::configure(&mut config, plan.seed);
+        super::client_moves::configure(&mut config, plan.seed, plan.features);
         if plan.seed % 5 == 4 {
             // Nearly every operation closes its entries mid-turn, as large values do.
             config.entry.closed_bytes = 60;
@@ -200,18 +202,20 @@ impl World {
         if plan.encrypts || harness::encryption::is_on() {
             super::encryption::configure(&mut config, plan.seed);
         }
-        config.orders_writes = crate::ordering::is_enabled()
-            && Feature::OrderedWrites.selection().unwrap_or(plan.seed % 17 != 16);
-        if Feature::EventStreams.is_selected() {
+        config.orders_writes = !plan.features.is_unordered
+            && plan.features.choice(Feature::OrderedWrites).unwrap_or(plan.seed % 17 != 16);
+        if plan.features.has(Feature::EventStreams) {
             super::events::configure(&mut config, plan.seed);
         }
-        let small_bytes = small_capacity_bytes(&config, cores_max(plan.seed), plan.seed);
+        let small_bytes =
+            small_capacity_bytes(&config, cores_max(plan.seed), plan.seed, plan.features);
         let disk_faults = DiskFaults::random(&mut rng, small_bytes);
         let mut disk = Disk::default();
-        disk.journal = super::journal::Journal::for_seed(plan.seed);
-        let node = Node::start(&config, disk, &mut rng).map_err(|refusal| refusal.message)?;
+        disk.journal = super::journal::Journal::for_seed(plan.seed, plan.features);
+        let node = Node::start(&config, plan.features, disk, &mut rng)
+            .map_err(|refusal| refusal.message)?;
         let mut checker = Checker::of_shards(if config.orders_writes { 1 } else { shards });
-        checker.may_evict = Feature::Eviction.selection().unwrap_or(rng.below(5) == 0);
+        checker.may_evict = plan.features.choice(Feature::Eviction).unwrap_or(rng.below(5) == 0);
         checker.may_refuse = checker.may_evict || !disk_faults.full_ns.is_empty();
         let mut world = World {
             turns: vec![None; config.cores],
@@ -457,7 +461,7 @@ impl World {
             // The previous checkpoint and the log have everything.
             self.outcome.checkpoints_rotten += 1;
         }
-        let mut started = Node::start(&self.config, disk, &mut self.rng);
+        let mut started = Node::start(&self.config, self.plan.features, disk, &mut self.rng);
         if let Some((node, bit)) = started.as_mut().ok().zip(flipped)
             && node.disk.is_summarized(bit)
         {
@@ -476,7 +480,8 @@ impl World {
                 let mut disk = refused.disk;
                 self.outcome.rot_refused += 1;
                 disk.flip(bit);
-                Node::start(&self.config, disk, &mut self.rng).map_err(|refusal| refusal.message)
+                Node::start(&self.config, self.plan.features, disk, &mut self.rng)
+                    .map_err(|refusal| refusal.message)
             }
         }
     }
@@ -484,7 +489,7 @@ impl World {
     /// Checks that a start without a core's newest segment is refused, then restores the segment.
     fn start_without_newest(&mut self, mut disk: Disk) -> Result<Disk, String> {
         let Some(lost) = disk.lose_newest(self.last_value) else { return Ok(disk) };
-        match Node::start(&self.config, disk, &mut Rng::new(self.last_value)) {
+        match Node::start(&self.config, self.plan.features, disk, &mut Rng::new(self.last_value)) {
             Ok(_) => Err(format!("a start does not miss the newest segment: {lost:.0?}")),
             Err(mut refused) => {
                 self.outcome.segments_missed += 1;

@@ -177,7 +177,15 @@ impl Port {
         let peers = Arc::new(InMemoryPeers::new(DIRECTORY));
         let rng = &mut Rng::new(random.next_u64());
         let (disk, clock) = (Disk::default(), TurnClock::default());
-        let node = Node::start_among_peers(&config, disk, rng, clock, peers, Some(local));
+        let node = Node::start_among_peers(
+            &config,
+            Default::default(),
+            disk,
+            rng,
+            clock,
+            peers,
+            Some(local),
+        );
         let node = node.map_err(|refusal| refusal.message).expect("it starts");
         let mut port = Port { node, now_ns: 1, received: Vec::new(), is_closed: false };
         port.run();

@@ -71,7 +71,7 @@ pub(super) fn ask(
     let number = shared.history.lock().unwrap().ask(record);
     let replies = wire.talk(operation, &bytes)?;
     let at_ns = shared.now_ns();
-    let refused = refusal(&replies).unwrap();
+    let refused = refusal(&replies, Default::default()).unwrap();
     let ending = match refused {
         Some(_) => Completion::Refused,
         None => Completion::Done { at_ns, seen: operation.read(&replies).unwrap() },

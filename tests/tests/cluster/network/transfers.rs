@@ -52,7 +52,7 @@ pub(super) fn transfer(shared: &Shared, seed: u64, first: u64) -> Vec<Transfer> 
             done.push(Transfer { id, amount, from, to, acknowledged: false });
             id += 1;
             let Some(replies) = wire.ask(&bytes.concat(), 5) else { break };
-            if refusal(&replies).unwrap().is_some() {
+            if refusal(&replies, Default::default()).unwrap().is_some() {
                 done.pop();
                 break;
             }

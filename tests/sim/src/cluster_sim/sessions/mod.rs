@@ -91,7 +91,7 @@ impl Role {
 
 impl World {
     pub(super) fn add_session_clients(&mut self) -> Result<(), String> {
-        if !Feature::Sessions.is_selected() {
+        if !self.plan.features.has(Feature::Sessions) {
             return Ok(());
         }
         self.sessions.reference = Some(Reference::start()?);
@@ -343,7 +343,7 @@ impl World {
             ("-MOVED ", self.plan.redirects),
             ("-TRYAGAIN ", self.plan.spreads || self.plan.splits),
             ("MISCONF ", self.may_have_lacked_space()),
-            ("OOM ", Feature::Eviction.is_selected()),
+            ("OOM ", self.plan.features.has(Feature::Eviction)),
             ("cluster support disabled", self.plan.grows),
             ("leaders are spread", self.plan.spreads),
             // Other clients of this address send wrong passwords, which the lone server never sees.

@@ -7,6 +7,7 @@ use base::machine::io::ConnId;
 use engine::rng::Rng;
 
 use super::script::encode_line;
+use crate::features::Selection;
 use crate::sim::client::{Reply, parse};
 use crate::sim::disk::Disk;
 use crate::sim::node::{Effect, Node, QueuedInput};
@@ -35,8 +36,8 @@ impl Reference {
         config.checkpoint_log_bytes = 1 << 40;
         // Otherwise a lone server refuses READONLY.
         config.discovery.cluster_enabled = true;
-        let start = || Node::start(&config, Disk::default(), &mut Rng::new(5));
-        let node = crate::tiering::enabled_if(false, start).map_err(|refusal| refusal.message)?;
+        let started = Node::start(&config, Selection::default(), Disk::default(), &mut Rng::new(5));
+        let node = started.map_err(|refusal| refusal.message)?;
         Ok(Reference { node, now_ns: 1, connections: 0 })
     }
 

@@ -16,8 +16,9 @@ const SEEDS: u64 = 6;
 
 /// Returns whether a session has reached its audit.
 fn run_seed(seed: u64, only: Trouble) -> Result<bool, String> {
-    let plan = Plan { nodes: 3, clients: 2, only: Some(only), ..plan(seed) };
-    let (result, active) = Features::DEFAULT.with(Feature::Sessions).select(|| run(plan));
+    let features = Features::DEFAULT.with(Feature::Sessions).into();
+    let plan = Plan { features, nodes: 3, clients: 2, only: Some(only), ..plan(seed) };
+    let (result, active) = Features::active_in(|| run(plan));
     result.map_err(|violation| format!("seed {seed}, {only:?}: {violation}"))?;
     Ok(active.has(Feature::Sessions))
 }

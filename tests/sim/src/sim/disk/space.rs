@@ -9,7 +9,7 @@ use engine::rng::Rng;
 use replication::checkpoint::FileOperation;
 
 use super::{Disk, InFlight};
-use crate::features::Feature;
+use crate::features::{Feature, Selection};
 
 /// Free bytes, as reported to the node.
 #[derive(Clone, Debug)]
@@ -30,10 +30,15 @@ impl std::ops::Deref for Available {
 }
 
 /// The size of a disk with [`Feature::SmallDisk`]: a few segments for each core, and little data.
-pub(crate) fn small_capacity_bytes(config: &Config, cores_max: u64, seed: u64) -> Option<u64> {
+pub(crate) fn small_capacity_bytes(
+    config: &Config,
+    cores_max: u64,
+    seed: u64,
+    features: Selection,
+) -> Option<u64> {
     let mut rng = Rng::new(seed ^ 0x5_A11D_15C5);
     let log_bytes = cores_max * config.log_segment_bytes * (2 + rng.below(6));
-    Feature::SmallDisk.is_selected().then(|| log_bytes + (50_000 << rng.below(5)))
+    features.has(Feature::SmallDisk).then(|| log_bytes + (50_000 << rng.below(5)))
 }
 
 impl Disk {

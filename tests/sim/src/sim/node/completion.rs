@@ -8,6 +8,7 @@ use replication::link::proof::Key;
 use server_core::completion::LogDone;
 use storage::checkpoints::CheckpointDirectory;
 
+use crate::features::Selection;
 use crate::sim::disk::{Disk, InFlight};
 use crate::sim::hosts::Hosts;
 use crate::sim::recovery::rebuild;
@@ -15,6 +16,7 @@ use crate::sim::recovery::rebuild;
 pub(super) fn to_completion(
     disk: &mut Disk,
     hosts: &Hosts,
+    features: Selection,
     ended: InFlight,
     result: Result<(), OsError>,
 ) -> LogDone {
@@ -35,7 +37,7 @@ pub(super) fn to_completion(
         }
         InFlight::Values(work) => {
             let mut work = work.into_inner().expect("nobody locks it");
-            crate::tiering::run(&mut work, disk, hosts, result.is_err());
+            crate::tiering::run(&mut work, features, disk, hosts, result.is_err());
             LogDone::Values(work)
         }
         InFlight::LookUp(request) => hosts.look_up(&request),

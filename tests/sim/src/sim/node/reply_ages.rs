@@ -10,7 +10,6 @@ use base::machine::io::ConnId;
 use server_core::core::view::Inspection;
 
 use super::{Effect, QueuedInput};
-use crate::features::Features;
 use crate::sim::client::parse;
 
 const VIOLATION: &str = "a finished reply waits for a later request";
@@ -49,9 +48,6 @@ impl ReplyAges {
     }
 
     pub(super) fn check(&mut self, id: u16, core: Inspection<'_>, effects: &[Effect], now_ns: u64) {
-        if !Features::SHARED_CONNECTIONS.is_selected() {
-            return;
-        }
         for effect in effects {
             match effect {
                 Effect::Send { conn, bytes } if self.watched.contains_key(conn) => {

@@ -9,7 +9,7 @@ const PAUSE_NS_MAX: u64 = 40_000_000;
 
 impl World {
     pub(super) fn add_shared_clients(&mut self) {
-        for shared in SharedClient::all(self.plan.seed, PAUSE_NS_MAX, false) {
+        for shared in SharedClient::all(self.plan.seed, self.plan.features, PAUSE_NS_MAX, false) {
             let mut client = Client::default();
             client.shared = Some(shared);
             self.clients.push(client);
