@@ -179,7 +179,7 @@ impl Archiver {
             // Entries that were stored before that cut would keep a successor from repeating this.
             let awaits_cut = awaits_base && draft.head.cuts.is_empty() && !has_more;
             let is_due = draft.is_catalogue_dirty || !draft.body.is_empty() && !awaits_cut;
-            self.unsent = is_due.then(|| object::seal(&name, &draft.head, &draft.body));
+            self.unsent = is_due.then(|| draft.seal(&name, &draft.head));
         }
         if let Some(bytes) = &self.unsent {
             if !object::create(store, &name, bytes)? {

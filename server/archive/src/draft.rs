@@ -19,7 +19,7 @@ use crate::earlier::EarlierStarts;
 use crate::limits::OBJECT_CUTS_MAX;
 use crate::logged_cuts::LoggedCuts;
 use crate::node::{CoreView, NodeFiles, StepInput};
-use crate::object::{Kind, Record};
+use crate::object::{self, Kind, Record};
 use crate::split::FIRST_INDEX;
 use crate::store::ObjectStore;
 use crate::tail::Tail;
@@ -90,6 +90,32 @@ impl Draft {
 
     pub(crate) fn is_full(&self, input: &StepInput) -> bool {
         self.body.len() >= input.policy.object_bytes || self.head.cuts.len() >= OBJECT_CUTS_MAX
+    }
+
+    /// Encodes the entries as the log object that has this head.
+    pub(crate) fn seal(&self, name: &str, head: &Head) -> Vec<u8> {
+        let Catalogue { object, shards, .. } = &head.catalogue;
+        let (mut rest, mut last_indexes) = (&self.body[..], vec![0; shards.len()]);
+        while let Some(Record { shard, index, .. }) = Record::take(&mut rest) {
+            let shard = usize::from(shard);
+            assert!(index > last_indexes[shard], "a shard's entries ascend");
+            assert!(index <= shards[shard].index, "the head accounts for every entry");
+            last_indexes[shard] = index;
+        }
+        for (number, cut) in (head.cuts.first().map_or(0, |it| it.point.number)..).zip(&head.cuts) {
+            assert_eq!(
+                (cut.point.number, cut.point.object),
+                (number, *object),
+                "cuts are consecutive"
+            );
+            // The first shard's index is unchecked, since its entry may come from a backfill.
+            let mut others = cut.indexes.iter().zip(shards).skip(1);
+            assert!(
+                others.all(|(index, shard)| *index <= shard.index),
+                "a cut follows its entries"
+            );
+        }
+        object::seal(name, head, &self.body)
     }
 
     /// Entries that other nodes have stored are left out.
@@ -296,6 +322,7 @@ impl Draft {
                 self.add_cut(cut);
             }
             let position = &mut self.head.catalogue.shards[shard];
+            assert_eq!(index, position.index + 1, "only a recorded gap skips entries");
             position.index = index;
             if has_changes {
                 position.last = (index, crc32c(&effects));

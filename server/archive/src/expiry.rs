@@ -30,6 +30,10 @@ impl Catalogue {
         let Some(count @ 1..) = self.bases.iter().rposition(is_old) else { return 0 };
         self.bases.drain(..count);
         let first = self.bases[0].from;
+        assert!(
+            self.age_ms().saturating_sub(first.age_ms) >= window_ms,
+            "a base precedes the window"
+        );
         self.marks.retain(|(_, point)| point.number >= first.number);
         self.flushes.listed.retain(|flush| flush.before >= first.number);
         self.damaged.retain(|name| self.bases.iter().any(|base| base.name == *name));
@@ -127,6 +131,10 @@ impl Sweep {
             obsolete = self.unneeded_parts(store, newest)?;
         }
         for name in obsolete.iter().take(deletions_max) {
+            assert!(
+                log_number(name) < Some(oldest.first_object),
+                "no base needs a deleted log object"
+            );
             store.delete(name)?;
             if log_number(name).is_some() {
                 self.deleted_log = Some(name.clone());
@@ -150,6 +158,7 @@ impl Sweep {
     }
 
     fn unneeded_parts(&self, store: &dyn ObjectStore, newest: &Base) -> Result<Vec<String>> {
+        assert_eq!(self.read_count, self.bases.len(), "every manifest has named its parts");
         let mut names = store.list("base/", "", usize::MAX)?;
         // A lost manifest may be recovered, and may name parts of any earlier base.
         names.retain(|name| first_object_of(name) > self.lost_manifest);

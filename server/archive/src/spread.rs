@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 
 use engine::replay::cut::CutEffect;
 
+use crate::Result;
 use crate::archiver::{Archiver, Need};
 use crate::catalogue::{Catalogue, Cut, End, Head, Point, Request, log_name};
 use crate::draft::Draft;
@@ -20,7 +21,6 @@ use crate::joint_base::{JointBase, Preparation};
 use crate::limits::{OBJECT_CUTS_MAX, WAITING_CUTS_MAX};
 use crate::node::{NodeFiles, Share, StepInput};
 use crate::store::ObjectStore;
-use crate::{Result, object};
 
 #[derive(Default)]
 pub struct Spread {
@@ -195,7 +195,7 @@ impl Archiver {
         let has_changed = !self.stored.as_ref().is_some_and(is_same);
         if has_changed {
             let name = log_name(next.object);
-            let bytes = object::seal(&name, &head, &draft.body);
+            let bytes = draft.seal(&name, &head);
             if !store.create(&name, &bytes)? {
                 return self.on_name_conflict(store, head.catalogue.object).map(|()| false);
             }
