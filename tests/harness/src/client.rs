@@ -1,15 +1,18 @@
 //! A small client: sends commands, reads replies as values.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use runtime::tls::client::{Connector, Stream};
 
+use crate::resp::Node;
+
 /// Reply timeout, reached only if something hangs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A reply. The maps, sets and pushes of RESP3 are arrays.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     Simple(String),
@@ -38,6 +41,29 @@ impl Value {
 
     pub fn ok() -> Value {
         Value::Simple("OK".into())
+    }
+}
+
+impl TryFrom<Node> for Value {
+    type Error = anyhow::Error;
+
+    fn try_from(node: Node) -> Result<Value> {
+        Ok(match node {
+            Node::Blob(_, bytes) => Value::Bulk(bytes),
+            Node::Many(_, items) => {
+                Value::Array(items.into_iter().map(Value::try_from).collect::<Result<_>>()?)
+            }
+            Node::Line(line) => {
+                let text = String::from_utf8_lossy(line[1..].trim_ascii_end());
+                match line[0] {
+                    b'+' => Value::Simple(text.into()),
+                    b'-' => Value::Error(text.into()),
+                    b':' => Value::Integer(text.parse()?),
+                    b'_' | b'$' | b'*' => Value::Null,
+                    _ => bail!("no reply begins like this: {}", line.escape_ascii()),
+                }
+            }
+        })
     }
 }
 
@@ -89,35 +115,7 @@ impl Client {
 
     /// The next reply; an error if the server closed the connection.
     pub fn read(&mut self) -> Result<Value> {
-        let mut line = String::new();
-        if self.reader.read_line(&mut line)? == 0 {
-            bail!("the connection was closed");
-        }
-        let line = line.trim_end();
-        let (kind, rest) = line.split_at_checked(1).context("an empty line")?;
-        Ok(match kind {
-            "+" => Value::Simple(rest.into()),
-            "-" => Value::Error(rest.into()),
-            ":" => Value::Integer(rest.parse()?),
-            "_" => Value::Null,
-            "$" | "=" => match usize::try_from(rest.parse::<i64>()?) {
-                Err(_) => Value::Null,
-                Ok(len) => {
-                    let mut bytes = vec![0; len + 2];
-                    self.reader.read_exact(&mut bytes)?;
-                    bytes.truncate(len);
-                    Value::Bulk(bytes)
-                }
-            },
-            "*" | "~" | ">" | "%" => match usize::try_from(rest.parse::<i64>()?) {
-                Err(_) => Value::Null,
-                Ok(len) => {
-                    let len = if kind == "%" { len * 2 } else { len };
-                    Value::Array((0..len).map(|_| self.read()).collect::<Result<_>>()?)
-                }
-            },
-            _ => bail!("no reply begins like this: {line}"),
-        })
+        Node::read(&mut self.reader)?.context("the connection was closed")?.try_into()
     }
 }
 

@@ -6,7 +6,7 @@
 //! - [`cases`]: common helpers. [`archive`]: directories of earlier releases.
 //! - [`certificates`]: a CA for tests of TLS. [`site`]: a folder for directories and archives.
 //! - [`issuer`]: an issuer of tokens. [`encryption`]: the switch that encrypts all files.
-//! - [`proxy`]: records the traffic between nodes.
+//! - [`proxy`]: records the traffic between nodes. [`resp`]: decodes replies.
 
 pub mod archive;
 pub mod cases;
@@ -20,6 +20,7 @@ pub mod metrics;
 pub mod network;
 pub mod ports;
 pub mod proxy;
+pub mod resp;
 pub mod server;
 pub mod site;
 pub mod volume;

@@ -133,20 +133,7 @@ fn damaged_args(line: &str, percent: usize, random: &mut Random) -> Vec<Vec<u8>>
 fn run(fixture: &mut Fixture, args: Vec<Vec<u8>>) {
     let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
     let reply = within(8 << 20, || fixture.run_words(&args));
-    assert_eq!(count_values(&reply), 1, "{}", reply.escape_ascii());
-}
-
-/// Aggregate types count as one, less the elements that they announce.
-fn count_values(mut reply: &[u8]) -> i64 {
-    let mut count = 0;
-    while let Some(end) = reply.iter().position(|byte| *byte == b'\r') {
-        let (kind, len) = (reply[0], engine::number::parse_i64(&reply[1..end]).unwrap_or(-1));
-        count += 1 - match kind {
-            b'*' | b'~' => len.max(0),
-            b'%' => 2 * len,
-            _ => 0,
-        };
-        reply = &reply[end + 2 + if kind == b'$' && len >= 0 { len as usize + 2 } else { 0 }..];
-    }
-    count
+    let mut rest = &reply[..];
+    let is_whole = matches!(harness::resp::Node::read(&mut rest), Ok(Some(_)));
+    assert!(is_whole && rest.is_empty(), "{}", reply.escape_ascii());
 }

@@ -209,10 +209,6 @@ impl<M: SimpleMachine> Machine for M {
 
     fn on_client_moved(&mut self, _conn: ConnId, _client_id: u64) {}
 
-    fn stays_plain(&self, _conn: ConnId) -> bool {
-        false
-    }
-
     fn on_secured(&mut self, _conn: ConnId, _channel: Channel) {}
 
     fn awaits_long_word(&mut self, _conn: ConnId) -> bool {

@@ -196,7 +196,7 @@ fn numbers(reply: &Reply) -> Option<Vec<u64>> {
     match reply {
         Reply::Null => Some(vec![0]),
         Reply::Bulk(text) => Some(vec![engine::number::parse_i64(text)? as u64]),
-        Reply::Many(parts) => parts.iter().map(|it| numbers(it)?.pop()).collect(),
+        Reply::Array(parts) => parts.iter().map(|it| numbers(it)?.pop()).collect(),
         _ => None,
     }
 }

@@ -142,7 +142,7 @@ impl Client {
 
 /// `message l<list> <value>`.
 fn message_of(reply: &Reply) -> Option<(u64, u64)> {
-    let Reply::Many(parts) = reply else { return None };
+    let Reply::Array(parts) = reply else { return None };
     let [Reply::Bulk(kind), Reply::Bulk(channel), Reply::Bulk(payload)] = &parts[..] else {
         return None;
     };
@@ -152,6 +152,6 @@ fn message_of(reply: &Reply) -> Option<(u64, u64)> {
 }
 
 fn is_confirmation(reply: &Reply) -> bool {
-    let Reply::Many(parts) = reply else { return false };
+    let Reply::Array(parts) = reply else { return false };
     matches!(&parts[..], [Reply::Bulk(kind), _, Reply::Integer(_)] if kind == b"subscribe")
 }

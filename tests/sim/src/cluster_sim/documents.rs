@@ -67,7 +67,7 @@ pub(super) fn commands(value: u64, is_tagged: bool) -> String {
 
 /// The count after a step, from the reply of its EXEC.
 pub(super) fn count(reply: &Reply) -> Result<u64, String> {
-    if let Reply::Many(parts) = reply
+    if let Reply::Array(parts) = reply
         && let [
             ..,
             events,
@@ -83,10 +83,10 @@ pub(super) fn count(reply: &Reply) -> Result<u64, String> {
             filter,
         ] = &parts[..]
         && let Reply::Integer(count) = filter
-        && [digest, cms] == [&Reply::Many(vec![Reply::Integer(*count)]); 2]
+        && [digest, cms] == [&Reply::Array(vec![Reply::Integer(*count)]); 2]
         && [events, list, map, suggestions] == [filter; 4]
-        && let row = Reply::Many(vec![Reply::Integer(0), Reply::Simple(count.to_string())])
-        && [samples, buckets, late] == [&Reply::Many(vec![row]); 3]
+        && let row = Reply::Array(vec![Reply::Integer(0), Reply::Simple(count.to_string())])
+        && [samples, buckets, late] == [&Reply::Array(vec![row]); 3]
         && *sum == count.to_string().as_bytes()
     {
         return Ok(*count as u64);

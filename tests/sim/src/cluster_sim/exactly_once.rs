@@ -55,7 +55,7 @@ pub(super) fn flat(reply: &Reply) -> String {
         Reply::Integer(number) => number.to_string(),
         Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into(),
         Reply::Null => "nil".into(),
-        Reply::Many(parts) => format!("[{}]", Vec::from_iter(parts.iter().map(flat)).join(" ")),
+        Reply::Array(parts) => format!("[{}]", Vec::from_iter(parts.iter().map(flat)).join(" ")),
     }
 }
 

@@ -159,10 +159,10 @@ fn check_events(number: u64, replies: &[Reply], len_max: usize) -> Result<(), St
     let key = format!("{TAG}{number}");
     let is_event = |entry: &Reply, name: &str| {
         let fields = ["event", name, "key", &key].map(|text| Reply::Bulk(text.into()));
-        matches!(entry, Reply::Many(parts) if parts.last() == Some(&Reply::Many(fields.into())))
+        matches!(entry, Reply::Array(parts) if parts.last() == Some(&Reply::Array(fields.into())))
     };
-    if let Some(Reply::Many(results)) = replies.last()
-        && let [.., Reply::Many(info), Reply::Many(entries)] = &results[..]
+    if let Some(Reply::Array(results)) = replies.last()
+        && let [.., Reply::Array(info), Reply::Array(entries)] = &results[..]
         && let [Some(added), Some(len)] = ["entries-added", "length"].map(|name| field(info, name))
         && let [newest, before] = &entries[..]
         && is_event(newest, "del")

@@ -213,7 +213,7 @@ impl Operation {
             (Operation::SetPair { transaction: false, .. }, Reply::Simple(_)) => {
                 Ok(Observed::Written)
             }
-            (Operation::SetPair { transaction: true, .. }, Reply::Many(parts)) => {
+            (Operation::SetPair { transaction: true, .. }, Reply::Array(parts)) => {
                 let all = parts.iter().all(|part| matches!(part, Reply::Simple(_)));
                 if all && parts.len() == 2 { Ok(Observed::Written) } else { unexpected() }
             }
@@ -224,7 +224,7 @@ impl Operation {
                 Operation::Increment { .. } | Operation::Push { .. } | Operation::Wait { .. },
                 Reply::Integer(length),
             ) => Ok(Observed::Length(*length as u64)),
-            (Operation::Tell { transaction: true, .. }, Reply::Many(parts)) => match parts[..] {
+            (Operation::Tell { transaction: true, .. }, Reply::Array(parts)) => match parts[..] {
                 [Reply::Integer(length), Reply::Integer(_)] => Ok(Observed::Length(length as u64)),
                 _ => unexpected(),
             },
@@ -232,7 +232,7 @@ impl Operation {
                 [Reply::Integer(length), _] => Ok(Observed::Length(*length as u64)),
                 _ => unexpected(),
             },
-            (Operation::WatchIncrement { .. }, Reply::Many(parts)) if parts.len() == 1 => {
+            (Operation::WatchIncrement { .. }, Reply::Array(parts)) if parts.len() == 1 => {
                 Ok(Observed::Length(parse_value(before)?.unwrap_or(0) + 1))
             }
             (Operation::Tally { .. }, _) => tally::count(reply).map(Observed::Length),
@@ -241,12 +241,12 @@ impl Operation {
                 documents::count(reply).map(Observed::Length)
             }
             (Operation::Count { .. }, _) => Ok(Observed::Length(parse_value(reply)?.unwrap_or(0))),
-            (Operation::Range { .. }, Reply::Many(items)) => {
+            (Operation::Range { .. }, Reply::Array(items)) => {
                 let elements =
                     items.iter().map(|item| parse_value(item)?.ok_or("no element".into()));
                 Ok(Observed::Elements(elements.collect::<Result<_, String>>()?))
             }
-            (Operation::GetPair { .. }, Reply::Many(halves)) => match &halves[..] {
+            (Operation::GetPair { .. }, Reply::Array(halves)) => match &halves[..] {
                 [left, right] if parse_value(left)? == parse_value(right)? => {
                     Ok(Observed::Value(parse_value(left)?))
                 }
@@ -286,7 +286,7 @@ pub fn refusal(replies: &[Reply], features: Selection) -> Result<Option<&str>, S
     let only_published = |parts: &[Reply]| matches!(parts, [Reply::Error(_), Reply::Integer(_)]);
     let first_error = replies.iter().find_map(|reply| match reply {
         Reply::Error(text) => Some(text.as_str()),
-        Reply::Many(parts)
+        Reply::Array(parts)
             if !parts.is_empty() && parts.iter().all(is_error)
                 || only_published(parts)
                 || has_refused_script(reply) =>
@@ -307,7 +307,7 @@ pub fn refusal(replies: &[Reply], features: Selection) -> Result<Option<&str>, S
     let Some(first) = first_error else { return Ok(None) };
     if first.starts_with("MOVED ")
         && replies.len() > 2
-        && let Some(Reply::Many(parts)) = replies.last()
+        && let Some(Reply::Array(parts)) = replies.last()
     {
         return Err(format!("a transaction ran without its redirected commands: {parts:?}"));
     }
@@ -337,10 +337,10 @@ pub fn refusal(replies: &[Reply], features: Selection) -> Result<Option<&str>, S
 
 /// Inside MULTI, each script is refused for lack of memory on its own, and reads still run.
 pub(super) fn has_refused_script(reply: &Reply) -> bool {
-    let Reply::Many(parts) = reply else { return false };
+    let Reply::Array(parts) = reply else { return false };
     matches!(&parts[..], [Reply::Error(text), ..] if text.starts_with("OOM "))
-        && parts.iter().any(|part| matches!(part, Reply::Many(_)))
-        && parts.iter().all(|part| matches!(part, Reply::Error(_) | Reply::Many(_)))
+        && parts.iter().any(|part| matches!(part, Reply::Array(_)))
+        && parts.iter().all(|part| matches!(part, Reply::Error(_) | Reply::Array(_)))
 }
 
 /// Refuses a multi-shard read. Valid only after READONLY.

@@ -173,7 +173,7 @@ fn read_accounts(rng: &mut Rng) -> String {
 fn sum(reply: &Reply) -> i64 {
     match reply {
         Reply::Bulk(text) => engine::number::parse_i64(text).unwrap_or(0),
-        Reply::Many(parts) => parts.iter().map(sum).sum(),
+        Reply::Array(parts) => parts.iter().map(sum).sum(),
         _ => 0,
     }
 }

@@ -248,7 +248,7 @@ fn hand_over_with_waiting_script(seed: u64, entry: fn(usize) -> usize) -> Result
     hand_over(&mut world, others(first)[0])?;
     (0..3).try_for_each(|_| world.next_reply(waiting).map(drop))?;
     match world.next_reply(waiting)? {
-        Reply::Many(replies) if replies[0] == Reply::Integer(1) => Ok(()),
+        Reply::Array(replies) if replies[0] == Reply::Integer(1) => Ok(()),
         other => Err(format!("{other:?}")),
     }
 }

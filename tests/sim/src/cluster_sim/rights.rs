@@ -266,7 +266,7 @@ fn has_token(grant: u64) -> bool {
 pub(super) fn first_error(replies: &[Reply]) -> Option<&str> {
     replies.iter().find_map(|reply| match reply {
         Reply::Error(text) if text != "ERR Library not found" => Some(text.as_str()),
-        Reply::Many(parts) => first_error(parts),
+        Reply::Array(parts) => first_error(parts),
         _ => None,
     })
 }

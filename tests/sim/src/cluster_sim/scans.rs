@@ -60,8 +60,8 @@ fn scan(
         let client = world.open_client(machine);
         let reply = world.run_command(client, &format!("SCAN {cursor} {options}"))?;
         world.drop_client(client);
-        let Reply::Many(parts) = reply else { return Ok(Err(format!("{reply:?}"))) };
-        let [Reply::Bulk(next), Reply::Many(keys)] = &parts[..] else { unreachable!("{parts:?}") };
+        let Reply::Array(parts) = reply else { return Ok(Err(format!("{reply:?}"))) };
+        let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else { unreachable!("{parts:?}") };
         for key in keys {
             let Reply::Bulk(key) = key else { unreachable!("{key:?}") };
             seen.push(key.clone());

@@ -118,7 +118,7 @@ impl Searches {
                         })
                 })
             }),
-            (Role::Compares, Reply::Many(parts)) => {
+            (Role::Compares, Reply::Array(parts)) => {
                 let scanned = parts[1..].iter().map(|it| number(it).filter(|it| *it == parameter));
                 let is_refusal = |text: &str| {
                     text.ends_with("no such index")
@@ -139,9 +139,9 @@ impl Searches {
 
 /// The field of each key in a result. `None` if the total is wrong, or a key is repeated.
 fn documents(reply: &Reply) -> Option<[Option<i64>; KEYS]> {
-    let (Reply::Many(parts), mut found) = (reply, [None; KEYS]) else { return None };
+    let (Reply::Array(parts), mut found) = (reply, [None; KEYS]) else { return None };
     let (total, rows): (_, Vec<_>) = match &parts[..] {
-        [Reply::Simple(_), total, _, Reply::Many(rows), ..] => {
+        [Reply::Simple(_), total, _, Reply::Array(rows), ..] => {
             (total, rows.iter().map(|row| (field(row, "__key"), Some(row))).collect())
         }
         [total, rows @ ..] => (total, rows.chunks(2).map(|it| (it.first(), it.get(1))).collect()),
@@ -156,7 +156,7 @@ fn documents(reply: &Reply) -> Option<[Option<i64>; KEYS]> {
 }
 
 fn field<'a>(fields: &'a Reply, name: &str) -> Option<&'a Reply> {
-    let Reply::Many(fields) = fields else { return None };
+    let Reply::Array(fields) = fields else { return None };
     fields.chunks(2).find(|it| it[0] == Reply::Bulk(name.into()))?.get(1)
 }
 

@@ -242,7 +242,7 @@ impl Transaction {
     pub fn read(&self, reply: &Reply) -> Result<Vec<(Object, Observation)>, String> {
         let unexpected = || format!("{self:?} was answered {reply:?}");
         let parts = match reply {
-            Reply::Many(parts) if self.command_count() > 1 => &parts[..],
+            Reply::Array(parts) if self.command_count() > 1 => &parts[..],
             one => std::slice::from_ref(one),
         };
         if parts.len() != self.command_count() {
@@ -256,7 +256,7 @@ impl Transaction {
                 let accounts = [from, to].into_iter().zip(parts);
                 observe_balances(number / MOVES_MAX, accounts)
             }
-            (Transaction::Audit { bank }, [Reply::Many(parts)]) => {
+            (Transaction::Audit { bank }, [Reply::Array(parts)]) => {
                 let sum = parts.iter().filter_map(integer).map(i128::from).sum::<i128>();
                 if sum != 0 {
                     return Err(format!("the accounts have {sum} too much: {}", unexpected()));
@@ -377,7 +377,7 @@ fn integer(reply: &Reply) -> Option<i64> {
 }
 
 fn elements(reply: &Reply) -> Option<Vec<u64>> {
-    let Reply::Many(items) = reply else { return None };
+    let Reply::Array(items) = reply else { return None };
     let element = |item: &Reply| match item {
         Reply::Bulk(bytes) => std::str::from_utf8(bytes).ok()?.parse().ok(),
         _ => None,

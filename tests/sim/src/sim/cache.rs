@@ -141,7 +141,7 @@ impl Cache {
         while let Some((reply, len)) = parse(&self.session.received)? {
             let is_push = self.session.received.drain(..len).next() == Some(b'>');
             match reply {
-                Reply::Many(parts) if is_push && text(&parts[0]) != "subscribe" => {
+                Reply::Array(parts) if is_push && text(&parts[0]) != "subscribe" => {
                     self.on_push(&parts)?;
                 }
                 reply if self.on_reply(&reply)? => {}
@@ -197,10 +197,10 @@ impl Cache {
                 return Ok(text.starts_with("OOM") || text.starts_with("EXEC"));
             }
             (Some(Expected::Success | Expected::Mark(_)), _) => {}
-            (Some(Expected::Values(keys)), Reply::Many(values)) => {
+            (Some(Expected::Values(keys)), Reply::Array(values)) => {
                 session.values.extend(keys.into_iter().zip(values.iter().cloned()));
             }
-            (Some(Expected::Audit), Reply::Many(values)) => {
+            (Some(Expected::Audit), Reply::Array(values)) => {
                 self.compared += session.values.len();
                 for (key, value) in self.keys.iter().zip(values) {
                     if session.values.get(key).is_some_and(|cached| cached != value) {
@@ -222,7 +222,7 @@ impl Cache {
 
     fn on_push(&mut self, parts: &[Reply]) -> Result<(), String> {
         match parts {
-            [_, Reply::Many(keys)] => keys.iter().map(text).for_each(|key| {
+            [_, Reply::Array(keys)] => keys.iter().map(text).for_each(|key| {
                 self.session.values.remove(key);
                 self.session.stale.remove(key);
             }),

@@ -146,7 +146,7 @@ impl Checker {
                 expect_ok(reply)
             }
             Operation::GetAllOwn => match reply {
-                Reply::Many(values) => (0..)
+                Reply::Array(values) => (0..)
                     .zip(values)
                     .try_for_each(|(key, value)| self.on_read_own(client, key, value)),
                 _ => Err("not an array".into()),
@@ -158,7 +158,7 @@ impl Checker {
             }
             Operation::Audit => self.on_audit(reply),
             Operation::ReadOnly { key } => match reply {
-                Reply::Many(values) if values.len() == 1 => {
+                Reply::Array(values) if values.len() == 1 => {
                     self.on_read_own(client, *key, &values[0])
                 }
                 _ => Err("not one value".into()),
@@ -307,7 +307,7 @@ impl Checker {
                 self.counters[counter as usize].sent -= 1;
                 self.on_read_counter(counter, read, span)
             }
-            Reply::Many(results) if results[..] == [Reply::Integer(before + 1)] => {
+            Reply::Array(results) if results[..] == [Reply::Integer(before + 1)] => {
                 self.watched.0 += 1;
                 self.on_increment(counter, &results[0], span)
             }
@@ -316,7 +316,7 @@ impl Checker {
     }
 
     fn on_pair(&mut self, client: usize, reply: &Reply) -> Result<(), String> {
-        let Reply::Many(sides) = reply else { return Err("not two values".into()) };
+        let Reply::Array(sides) = reply else { return Err("not two values".into()) };
         let [left, right] = sides.as_slice() else { return Err("not two values".into()) };
         check_read(self.pair_left.entry(client).or_insert_with(unset), left)?;
         check_read(self.pair_right.entry(client).or_insert_with(unset), right)?;
@@ -328,7 +328,7 @@ impl Checker {
 
     /// The number of tokens is conserved by moves.
     fn on_tokens(&self, reply: &Reply, span: (u64, u64)) -> Result<(), String> {
-        let Reply::Many(lengths) = reply else { return Err("no lengths".into()) };
+        let Reply::Array(lengths) = reply else { return Err("no lengths".into()) };
         let mut sum = 0;
         for length in lengths {
             let Reply::Integer(length) = length else { return Err("no length".into()) };
@@ -342,7 +342,7 @@ impl Checker {
     }
 
     fn on_audit(&mut self, reply: &Reply) -> Result<(), String> {
-        let Reply::Many(accounts) = reply else { return Err("no accounts".into()) };
+        let Reply::Array(accounts) = reply else { return Err("no accounts".into()) };
         let balance = |account: &Reply| match account {
             Reply::Null => Ok(0),
             Reply::Bulk(text) => {
@@ -354,7 +354,7 @@ impl Checker {
     }
 
     fn on_pop(&mut self, reply: &Reply, span: (u64, u64)) -> Result<(), String> {
-        let Reply::Many(pair) = reply else {
+        let Reply::Array(pair) = reply else {
             return if *reply == Reply::Null { Ok(()) } else { Err("no item".into()) };
         };
         let item = number(pair.get(1).unwrap_or(&Reply::Null))?.ok_or("no item")?;
@@ -397,7 +397,7 @@ impl Checker {
 
     /// Records the items left in a queue at the end.
     fn on_final_queue_read(&mut self, queue: u64, reply: &Reply) -> Result<(), String> {
-        let Reply::Many(rest) = reply else { return Err("not a list".into()) };
+        let Reply::Array(rest) = reply else { return Err("not a list".into()) };
         for item in rest {
             let item = number(item)?.ok_or("no item")?;
             let entry = self.items.get_mut(&item).ok_or("an item that nobody pushed")?;
@@ -466,14 +466,14 @@ fn expect_ok(reply: &Reply) -> Result<(), String> {
 pub fn is_refused(replies: &[Reply]) -> bool {
     replies.iter().any(|reply| match reply {
         Reply::Error(text) => text.contains("MISCONF ") || text.contains("OOM "),
-        Reply::Many(parts) => is_refused(parts),
+        Reply::Array(parts) => is_refused(parts),
         _ => false,
     })
 }
 
 /// A copy never exceeds its source counter, which only grows.
 fn check_copy(reply: &Reply) -> Result<(), String> {
-    let Reply::Many(pair) = reply else { return Err("not two values".into()) };
+    let Reply::Array(pair) = reply else { return Err("not two values".into()) };
     let [counter, copy] = pair.as_slice() else { return Err("not two values".into()) };
     if number(copy)? > number(counter)? {
         return Err("a copy of a value that is no more".into());
@@ -483,7 +483,7 @@ fn check_copy(reply: &Reply) -> Result<(), String> {
 
 fn expect_transfer(replies: &[Reply]) -> Result<(), String> {
     match replies {
-        [_, _, _, Reply::Many(balances)]
+        [_, _, _, Reply::Array(balances)]
             if matches!(balances[..], [Reply::Integer(_), Reply::Integer(_)]) =>
         {
             Ok(())

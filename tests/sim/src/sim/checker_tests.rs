@@ -43,7 +43,7 @@ impl History {
         let pending = self.send(operation);
         let mut replies = vec![Reply::Simple("OK".into())];
         replies.extend([(); 2].map(|()| Reply::Simple("QUEUED".into())));
-        replies.push(Reply::Many(vec![Reply::Integer(0), Reply::Integer(0)]));
+        replies.push(Reply::Array(vec![Reply::Integer(0), Reply::Integer(0)]));
         self.answer(pending, replies).expect("it ran");
     }
 
@@ -51,7 +51,7 @@ impl History {
     fn end(&mut self, first: i64, second: i64) -> Result<(), String> {
         let mut balances = vec![Reply::Null; ACCOUNTS as usize];
         (balances[0], balances[1]) = (bulk(first), bulk(second));
-        self.run(Operation::Audit, Reply::Many(balances))?;
+        self.run(Operation::Audit, Reply::Array(balances))?;
         self.checker.check_end()
     }
 }

@@ -3,21 +3,12 @@
 use std::collections::VecDeque;
 
 use base::machine::io::ConnId;
+pub use harness::Value as Reply;
+use harness::resp::Node;
 
 use super::cache::Cache;
 use super::shared_client::SharedClient;
 use super::workload::Operation;
-
-/// A reply. Maps and pushes of RESP3 are lists.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    Simple(String),
-    Error(String),
-    Integer(i64),
-    Bulk(Vec<u8>),
-    Null,
-    Many(Vec<Reply>),
-}
 
 /// An operation in flight.
 #[derive(Debug)]
@@ -94,35 +85,7 @@ impl Client {
 
 /// The reply at the start of `bytes` and its length, if it is there whole.
 pub fn parse(bytes: &[u8]) -> Result<Option<(Reply, usize)>, String> {
-    let Some(end) = bytes.windows(2).position(|two| two == b"\r\n") else { return Ok(None) };
-    let line = String::from_utf8_lossy(&bytes[1..end]).into_owned();
-    let mut used = end + 2;
-    let number = || line.parse::<i64>().map_err(|_| format!("not a number: {line}"));
-    let reply = match bytes[0] {
-        b'+' => Reply::Simple(line),
-        b'-' => Reply::Error(line),
-        b':' => Reply::Integer(number()?),
-        b'$' | b'*' if number()? < 0 => Reply::Null,
-        b'$' => {
-            let len = number()? as usize;
-            let Some(text) = bytes.get(used..used + len) else { return Ok(None) };
-            if bytes.len() < used + len + 2 {
-                return Ok(None);
-            }
-            used += len + 2;
-            Reply::Bulk(text.to_vec())
-        }
-        b'_' => Reply::Null,
-        kind @ (b'*' | b'>' | b'%') => {
-            let mut items = Vec::new();
-            for _ in 0..number()? * if kind == b'%' { 2 } else { 1 } {
-                let Some((item, len)) = parse(&bytes[used..])? else { return Ok(None) };
-                used += len;
-                items.push(item);
-            }
-            Reply::Many(items)
-        }
-        other => return Err(format!("no reply begins with {other}: {line}")),
-    };
-    Ok(Some((reply, used)))
+    let mut rest = bytes;
+    let reply = Node::read(&mut rest).and_then(|node| node.map(Reply::try_from).transpose());
+    Ok(reply.map_err(|error| error.to_string())?.map(|reply| (reply, bytes.len() - rest.len())))
 }

@@ -117,7 +117,7 @@ fn take_versions(driver: &mut ManualDriver, number: u32) -> Vec<i64> {
             Reply::Null => versions.push(0),
             Reply::Integer(version) => versions.push(version),
             Reply::Bulk(text) => versions.push(String::from_utf8(text).unwrap().parse().unwrap()),
-            Reply::Many(items) => items.into_iter().for_each(|item| collect(item, versions)),
+            Reply::Array(items) => items.into_iter().for_each(|item| collect(item, versions)),
             Reply::Error(text) => panic!("{text}"),
         }
     }

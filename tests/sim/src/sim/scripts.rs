@@ -22,7 +22,7 @@ pub(crate) fn with_scripts(seed: u64, rng: &mut Rng, bytes: Vec<u8>) -> Vec<u8> 
         return bytes;
     }
     let (mut rest, mut out) = (&bytes[..], Vec::new());
-    while let Ok(Some((Reply::Many(parts), len))) = parse(rest) {
+    while let Ok(Some((Reply::Array(parts), len))) = parse(rest) {
         let args: Option<Vec<&str>> = parts.iter().map(text).collect();
         out.extend(args.and_then(|args| wrap(rng, &args)).as_deref().unwrap_or(&rest[..len]));
         rest = &rest[len..];

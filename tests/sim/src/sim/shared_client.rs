@@ -327,7 +327,7 @@ impl Request {
     fn refusal(&self) -> Option<&str> {
         let (last, queued) = self.replies.split_last()?;
         let results =
-            if let Reply::Many(parts) = last { parts } else { std::slice::from_ref(last) };
+            if let Reply::Array(parts) = last { parts } else { std::slice::from_ref(last) };
         let mut errors = queued.iter().chain(results).filter_map(|reply| match reply {
             Reply::Error(text) => Some(text.as_str()),
             _ => None,
@@ -348,11 +348,11 @@ impl Request {
         let results = Vec::from_iter(self.keys.iter().map(result));
         if self.form.starts_with("MULTI") {
             let queued = self.keys.iter().map(|_| status("QUEUED"));
-            [status("OK")].into_iter().chain(queued).chain([Reply::Many(results)]).collect()
+            [status("OK")].into_iter().chain(queued).chain([Reply::Array(results)]).collect()
         } else if self.form.contains("SET") {
             vec![status("OK")]
         } else if results.len() > 1 {
-            vec![Reply::Many(results)]
+            vec![Reply::Array(results)]
         } else {
             results
         }
@@ -361,7 +361,7 @@ impl Request {
     /// The values that a read has returned.
     fn values_read(&self) -> Values {
         let results = match &self.replies[..] {
-            [.., Reply::Many(parts)] => parts,
+            [.., Reply::Array(parts)] => parts,
             replies => replies,
         };
         let mut values = Values::default();

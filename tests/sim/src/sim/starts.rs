@@ -95,7 +95,7 @@ fn a_checkpoint_from_a_later_time_is_refused() {
     let found = start_with_a_newer_checkpoint();
     plant(None);
     let halves = ["new", "old"].map(|value| Reply::Bulk(value.into()));
-    assert_eq!(found, Ok(vec![Reply::Many(halves.to_vec())]));
+    assert_eq!(found, Ok(vec![Reply::Array(halves.to_vec())]));
 }
 
 /// The summary of the log stands for entries that only the damaged checkpoint had.

@@ -262,7 +262,7 @@ fn require(holds: bool, violation: &str) -> Result<(), String> {
 }
 
 fn items(reply: &Reply) -> Result<&[Reply], String> {
-    if let Reply::Many(items) = reply { Ok(items) } else { Err("not an array".into()) }
+    if let Reply::Array(items) = reply { Ok(items) } else { Err("not an array".into()) }
 }
 
 fn item(reply: &Reply, at: usize) -> Result<&Reply, String> {

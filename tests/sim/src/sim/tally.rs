@@ -36,7 +36,7 @@ pub fn commands(value: u64) -> [String; REPLY_COUNT] {
 
 /// The count after a step, from the reply of its EXEC.
 pub fn count(reply: &Reply) -> Result<u64, String> {
-    let Reply::Many(parts) = reply else { return Err(format!("no tally: {reply:?}")) };
+    let Reply::Array(parts) = reply else { return Err(format!("no tally: {reply:?}")) };
     let sizes: Vec<_> = parts.iter().skip(WRITES).filter_map(first_number).collect();
     match <[u64; READS]>::try_from(sizes) {
         // The standard error of the estimate is below 1 %.
@@ -52,7 +52,7 @@ pub fn count(reply: &Reply) -> Result<u64, String> {
 fn first_number(reply: &Reply) -> Option<u64> {
     match reply {
         Reply::Integer(number) => Some(*number as u64),
-        Reply::Many(parts) => first_number(parts.first()?),
+        Reply::Array(parts) => first_number(parts.first()?),
         _ => None,
     }
 }

@@ -61,7 +61,7 @@ pub(super) fn transfer(shared: &Shared, seed: u64, first: u64) -> Vec<Transfer> 
             let words: Vec<&str> =
                 std::iter::once("MGET").chain(names.iter().map(String::as_str)).collect();
             let Some(replies) = wire.ask(&encode(&words), 1) else { break };
-            let Reply::Many(balances) = &replies[0] else { break };
+            let Reply::Array(balances) = &replies[0] else { break };
             let sum: i64 = balances.iter().map(balance).sum();
             assert_eq!(sum, 0, "half a transfer: {balances:?}");
             std::thread::sleep(Duration::from_micros(rng.below(8_000)));

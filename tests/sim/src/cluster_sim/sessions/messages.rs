@@ -78,7 +78,7 @@ impl World {
         };
         subscriber.received.extend_from_slice(bytes);
         for frame in take_frames(&mut subscriber.received)? {
-            let Reply::Many(parts) = frame.reply else {
+            let Reply::Array(parts) = frame.reply else {
                 self.drop_client(client);
                 return Ok(());
             };

@@ -113,11 +113,11 @@ impl Frame {
 
 fn without_node_fields(reply: &Reply) -> Reply {
     match reply {
-        Reply::Many(parts) if parts.first() == Some(&Reply::Bulk("server".into())) => {
+        Reply::Array(parts) if parts.first() == Some(&Reply::Bulk("server".into())) => {
             let protocol = parts.chunks(2).find(|pair| pair[0] == Reply::Bulk("proto".into()));
-            Reply::Many(protocol.unwrap_or_default().to_vec())
+            Reply::Array(protocol.unwrap_or_default().to_vec())
         }
-        Reply::Many(parts) => Reply::Many(parts.iter().map(without_node_fields).collect()),
+        Reply::Array(parts) => Reply::Array(parts.iter().map(without_node_fields).collect()),
         other => other.clone(),
     }
 }

@@ -101,7 +101,7 @@ fn a_skipped_session_command_has_no_reply_at_the_next_leader() {
 #[test]
 fn unwatch_ends_a_watch_that_was_resent() {
     let pipeline = "BLPOP gate 1; WATCH b; SELECT 0; UNWATCH; INCR b; MULTI; INCR n; EXEC";
-    let replies = ["Null", "Simple", "Simple", "Simple", "Integer", "Simple", "Simple", "Many"];
+    let replies = ["Null", "Simple", "Simple", "Simple", "Integer", "Simple", "Simple", "Array"];
     let commands = ["WATCH a", pipeline];
     let run = || (0..SEEDS).try_for_each(|seed| pipeline_spans_hand_over(seed, commands, &replies));
     run().unwrap();
@@ -144,7 +144,7 @@ fn subscriber_is_slow_to_move(seed: u64) -> Result<(), String> {
     world.unstall(tunnel)?;
     world.send_commands(publisher, "PUBLISH a x")?;
     expect(&mut world, publisher, &["Integer(1)"])?;
-    expect(&mut world, subscriber, &["Many"])
+    expect(&mut world, subscriber, &["Array"])
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn leader_dies_under_reads(seed: u64) -> Result<(), String> {
     world.pass_time(100 * MS)?;
     world.machines[first].is_lost = true;
     world.stop(first, false, 1);
-    let replies = ["Bulk", "Many", "Integer", "Many", "Simple", "Simple", "Simple", "Many"];
+    let replies = ["Bulk", "Array", "Integer", "Array", "Simple", "Simple", "Simple", "Array"];
     clients.into_iter().try_for_each(|client| expect(&mut world, client, &replies))
 }
 
@@ -201,7 +201,7 @@ fn read_only_transaction_with_select_is_resent_when_the_leader_dies() {
         world.send_commands(client, "MULTI; SELECT 1; LRANGE l 0 -1; EXEC; GET a")?;
         world.pass_time(20 * MS)?;
         world.stop(first, false, 3_600_000 * MS);
-        expect(&mut world, client, &["Simple", "Simple", "Simple", "Many", "Null"])
+        expect(&mut world, client, &["Simple", "Simple", "Simple", "Array", "Null"])
     };
     on_seeds(SEEDS, scene).unwrap();
 }
@@ -219,7 +219,7 @@ fn node_that_restarts_between_two_ticks_gets_the_text_of_the_password() {
         let client = world.open_client(follower);
         world.run_ok(client, "AUTH new")?;
         match world.run_command(client, "CONFIG GET requirepass")? {
-            Reply::Many(parts) if parts[1] == Reply::Bulk(b"new".to_vec()) => Ok(()),
+            Reply::Array(parts) if parts[1] == Reply::Bulk(b"new".to_vec()) => Ok(()),
             other => Err(format!("the node lacks the text: {other:?}")),
         }
     };
@@ -245,7 +245,7 @@ fn leader_is_deposed(seed: u64) -> Result<(), String> {
     world.mend()?;
     world.send_commands(idle, "GET a; SELECT 0; RPUSH list x")?;
     expect(&mut world, idle, &["Bulk", "Simple", "Integer"])?;
-    expect(&mut world, blocked, &["Many"])?;
+    expect(&mut world, blocked, &["Array"])?;
     world.await_ok(writer)
 }
 
