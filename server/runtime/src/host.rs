@@ -1,13 +1,14 @@
 //! The operating system's implementation of [`Host`]. Calls block the calling core.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use base::directory::replace::replace_file;
 use base::limits::CORES_MAX;
 use base::machine::audit::AuditQueue;
 use base::machine::file_watch::{FileStamp, FileWatch};
@@ -268,34 +269,12 @@ impl Host for Machine {
 pub fn replace_text(path: &Path, text: &str) -> io::Result<()> {
     // Preserve a symlink by replacing its target.
     let path = &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let temporary = Path::new(&name);
-    let written = write_atomically(temporary, path, text);
-    if written.is_err() {
-        // Best-effort cleanup; report the original error.
-        let _ = fs::remove_file(temporary);
-    }
-    written
-}
-
-/// Keeps the old file's permissions for owner and group, and gives none to others: the text may
-/// hold a password.
-fn write_atomically(temporary: &Path, path: &Path, text: &str) -> io::Result<()> {
-    match fs::remove_file(temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
-    file.write_all(text.as_bytes())?;
-    if let Ok(existing) = fs::metadata(path) {
-        let mode = existing.permissions().mode() & 0o770;
-        file.set_permissions(Permissions::from_mode(mode))?;
-    }
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    replace_file(path, 0o600, |file| {
+        file.write_all(text.as_bytes())?;
+        let Ok(existing) = fs::metadata(path) else { return Ok(()) };
+        // Only the owner and the group keep their permissions, since the text may hold a password.
+        file.set_permissions(Permissions::from_mode(existing.permissions().mode() & 0o770))
+    })
 }
 
 #[cfg(test)]

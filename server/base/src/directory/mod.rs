@@ -2,12 +2,14 @@
 //!
 //! - [`identity`], [`origin`]: the node that owns it, and the file that records this.
 //! - [`catalogue`]: the checkpoints of a shard. [`orders`]: a core's requests for blocking work.
+//! - [`replace`]: the atomic replacement of a file.
 
 pub mod catalogue;
 pub mod error;
 pub mod identity;
 pub mod orders;
 pub mod origin;
+pub mod replace;
 pub mod values;
 
 use std::path::{Path, PathBuf};

@@ -4,9 +4,9 @@
 //! within its file system, or with its disk, keeps it.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -162,18 +162,10 @@ pub fn write_whole(
     name: &str,
     text: impl FnOnce(Option<i64>) -> io::Result<String>,
 ) -> io::Result<()> {
-    let temporary = directory.join(format!("{name}.new"));
-    // A leftover file would have the wrong creation time, and perhaps wrong permissions.
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let options = || OpenOptions::new().write(true).create_new(true).mode(SECRET_MODE).clone();
-    let mut out = options().open(&temporary)?;
-    out.write_all(text(born_ns(&out.metadata()?))?.as_bytes())?;
-    out.sync_all()?;
-    fs::rename(&temporary, directory.join(name))?;
-    File::open(directory)?.sync_all()
+    super::replace::replace_file(&directory.join(name), SECRET_MODE, |file| {
+        let text = text(born_ns(&file.metadata()?))?;
+        file.write_all(text.as_bytes())
+    })
 }
 
 /// Restricts the file's mode: older versions left it world-readable.

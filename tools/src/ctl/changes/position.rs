@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use archive::catalogue::{Catalogue, Cut, Head, Point};
+use base::directory::replace::replace_file;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -77,18 +78,10 @@ impl PositionFile {
             rustix::fs::fdatasync(std::io::stdout()).context("cannot sync the output")?;
         }
         let line = serde_json::to_string(&Position::new(source, point))? + "\n";
-        self.replace(&line).with_context(|| format!("cannot write {}", self.path.display()))?;
+        replace_file(&self.path, 0o666, |file| file.write_all(line.as_bytes()))
+            .with_context(|| format!("cannot write {}", self.path.display()))?;
         self.saved = Some(point);
         Ok(())
-    }
-
-    fn replace(&self, line: &str) -> std::io::Result<()> {
-        let temporary = with_suffix(&self.path, ".new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(line.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(temporary, &self.path)?;
-        self.path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
     }
 }
 
