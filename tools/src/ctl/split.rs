@@ -1,7 +1,7 @@
 //! `quoring-ctl split`: gives a running server or cluster more shards, and waits for all nodes.
 
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use archive::split::source_count_in;
@@ -13,6 +13,7 @@ use super::operator::require_consent;
 use super::plan::folder::Folder;
 use super::rules;
 use super::status::{Info, bytes};
+use super::wait::wait_until;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// A request that has not appeared by then was lost in a restart or failover.
@@ -61,17 +62,16 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
     }
     let is_online = info.number("shards").is_ok_and(|it| u64::from(count).is_multiple_of(it));
     // Without Raft, a server shows the request at once, and forgets it at a restart.
-    let began = Instant::now();
     let mut was_requested = !has_raft;
     let mut shown = None;
-    loop {
+    wait_until(POLL_PERIOD, |waited| {
         // The node may be down or loading.
         let reply = poll();
         let state = reply.as_deref().unwrap_or_default();
         if let Some(why) = state.split_once(" split=given-up why=").map(|(_, why)| why.trim_end()) {
             bail!("the split was aborted, and the {subject} serves as before: {why}");
         }
-        was_requested |= state.contains(" split=asked ") || began.elapsed() > REQUEST_TIMEOUT;
+        was_requested |= state.contains(" split=asked ") || waited > REQUEST_TIMEOUT;
         if was_requested && !has_count(state) && state.contains(" split=none") {
             bail!("the split was aborted, or another one was made: see the logs of the {subject}");
         }
@@ -81,7 +81,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
                 else {
                     writeln!(out, "the {subject} has {count} shards")?;
                     Folder::update_for(server, out, |folder| folder.set_shards(count.into()))?;
-                    return Ok(true);
+                    return Ok(Some(true));
                 };
                 Some(format!("waiting: {why:#}"))
             }
@@ -93,7 +93,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             out.flush()?;
             shown = progress;
         }
-        if began.elapsed().as_secs() >= options.wait {
+        if waited.as_secs() >= options.wait {
             let node_list = reply.and_then(|_| command(server, &["NODES"]));
             let node_list = node_list.unwrap_or_else(|why| format!("{why:#}")).replace('\r', "");
             writeln!(
@@ -101,10 +101,10 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
                 "the split is not finished; see the nodes' logs\n{}",
                 node_list.trim_end()
             )?;
-            return Ok(false);
+            return Ok(Some(false));
         }
-        std::thread::sleep(POLL_PERIOD);
-    }
+        Ok(None)
+    })
 }
 
 fn check_harmless(server: &Server, info: &Info, count: u16) -> Result<()> {

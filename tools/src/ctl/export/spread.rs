@@ -3,7 +3,7 @@
 //! A shard is done only once it is fully read. A leader change before its turn is harmless. An
 //! interrupted transfer has left keys in the file, so the export restarts.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use engine::slot::first_slot_of;
@@ -13,6 +13,7 @@ use super::{Output, Snapshot, begin};
 use crate::ctl::client::{Server, command};
 use crate::ctl::masters::Masters;
 use crate::ctl::status::Info;
+use crate::ctl::wait::wait_until;
 
 /// Longer than an election with the longest timeout.
 const LEADER_WAIT: Duration = Duration::from_secs(30);
@@ -21,24 +22,24 @@ const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Exports the shards that are still missing, each from its leader.
 pub(crate) fn export_remaining(server: &Server, output: &mut Output<'_>) -> Result<()> {
     let cluster = data_id(server)?;
-    let mut last_progress = Instant::now();
     while let Some(shard) = output.is_done.iter().position(|is_done| !is_done) {
-        let why = match begin_at_leader(server, &cluster, shard, output.is_done.len()) {
-            Ok((mut session, snapshot)) => {
-                output.write_shards(&mut session, &snapshot)?;
-                if output.is_done[shard] {
-                    last_progress = Instant::now();
-                    continue;
+        wait_until(POLL_PERIOD, |waited| {
+            let why = match begin_at_leader(server, &cluster, shard, output.is_done.len()) {
+                Ok((mut session, snapshot)) => {
+                    output.write_shards(&mut session, &snapshot)?;
+                    if output.is_done[shard] {
+                        return Ok(Some(()));
+                    }
+                    "the reported leader no longer leads it".into()
                 }
-                "the reported leader no longer leads it".into()
-            }
-            Err(error) => format!("{error:#}"),
-        };
-        ensure!(
-            last_progress.elapsed() < LEADER_WAIT,
-            "shard {shard} has no leader that answers (see quoring-ctl shards): {why}"
-        );
-        std::thread::sleep(POLL_PERIOD);
+                Err(error) => format!("{error:#}"),
+            };
+            ensure!(
+                waited < LEADER_WAIT,
+                "shard {shard} has no leader that answers (see quoring-ctl shards): {why}"
+            );
+            Ok(None)
+        })?;
     }
     Ok(())
 }

@@ -34,6 +34,7 @@ use crate::ctl::client::{self, Server};
 use crate::ctl::event_streams::{self, is_stream_key};
 use crate::ctl::failover::Failover;
 use crate::ctl::status::Info;
+use crate::ctl::wait::wait_until;
 
 /// While a snapshot is only read, deadlines are deferred after this many records.
 const SETTLE_EVERY_RECORDS: u64 = 100_000;
@@ -258,15 +259,13 @@ impl Replay {
 
     /// As `lasting_keys`, but waits a while for an expected count: a follower's may lag.
     pub(crate) fn await_lasting_keys(&mut self, is_expected: impl Fn(u64) -> bool) -> Result<u64> {
-        let began = Instant::now();
-        loop {
+        wait_until(Duration::from_millis(10), |waited| {
             let count = self.lasting_keys()?;
-            if is_expected(count) || began.elapsed() > FOLLOWER_LAG_MAX {
-                return Ok(count);
+            if is_expected(count) || waited > FOLLOWER_LAG_MAX {
+                return Ok(Some(count));
             }
-            std::thread::sleep(Duration::from_millis(10));
-            self.settle()?;
-        }
+            self.settle().map(|()| None)
+        })
     }
 
     /// Releases the deadlines, after a failure too if the target still answers. The marker is
