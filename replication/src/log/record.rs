@@ -121,6 +121,30 @@ pub enum NoRecord {
 }
 
 impl RecordHeader {
+    /// The header of an empty record that belongs to no shard, and follows a durable record.
+    pub fn after(
+        lsn: Lsn,
+        previous_crc: u32,
+        kind: RecordKind,
+        incarnation: Incarnation,
+    ) -> RecordHeader {
+        RecordHeader {
+            kind,
+            fragment: Fragment::WHOLE,
+            lsn: Lsn(lsn.0 + 1),
+            incarnation,
+            durable: lsn,
+            term: Term(0),
+            index: Index(0),
+            shard: ShardId(0),
+            participants: 0,
+            decided: Index(0),
+            is_encrypted: false,
+            payload_len: 0,
+            previous_crc,
+        }
+    }
+
     /// Appends header and payload, given in two parts; `out` must have room. Returns the record's
     /// checksum, seeded with `crc_seed`
     /// ([`LogIdentity::checksum_start`](super::LogIdentity::checksum_start)).

@@ -378,13 +378,13 @@ impl Draft {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::backfill::PREFIX;
     use crate::node::Policy;
     use crate::store::MemoryStore;
 
-    fn input() -> StepInput {
+    pub(crate) fn input() -> StepInput {
         let (parent, copy_id) = Default::default();
         StepInput {
             cluster: 1,

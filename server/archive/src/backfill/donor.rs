@@ -221,7 +221,7 @@ mod tests {
     use crate::archiver::Archiver;
     use crate::catalogue::{Head, Position, log_name};
     use crate::decided::tests::record_header;
-    use crate::node::{CoreView, OpenCheckpoint, Policy};
+    use crate::node::{CoreView, OpenCheckpoint};
     use crate::store::MemoryStore;
 
     struct NoFiles;
@@ -244,24 +244,6 @@ mod tests {
         }
     }
 
-    fn follower_input(cluster: u128) -> StepInput {
-        let (parent, copy_id) = Default::default();
-        StepInput {
-            cluster,
-            shard_count: 4,
-            is_grouped: true,
-            is_confirmed: true,
-            cores: Vec::new(),
-            share: None,
-            keyring: Default::default(),
-            values: None,
-            policy: Policy { window_ms: 1, base_every_ms: 1, object_bytes: 1, parent, copy_id },
-            unix_ms: 0,
-            nonce: 0,
-            split: None,
-        }
-    }
-
     /// Whether a follower with four shards declines a request in an archive of two shards.
     fn declines(cluster: u128) -> bool {
         let store = MemoryStore::default();
@@ -271,7 +253,7 @@ mod tests {
         store.create(&log_name(0), &head).unwrap();
         let folder = format!("{PREFIX}0/");
         store.create(&format!("{folder}{REQUEST}"), b"").unwrap();
-        let input = follower_input(cluster);
+        let input = StepInput { cluster, shard_count: 4, ..crate::draft::tests::input() };
         let mut archiver = Archiver::default();
         archiver.peers.local_node = 7;
         assert!(archiver.step(&store, &mut NoFiles, &input).is_err());
@@ -289,7 +271,7 @@ mod tests {
         let log = LogIdentity { cluster: 1, node: 2, core: 0 };
         let points = vec![(0, decided_index)];
         let view = CoreView { log, segment: 1, durable: Lsn(0), appended: Lsn(0), points };
-        let input = StepInput { cores: vec![view], ..follower_input(1) };
+        let input = StepInput { cores: vec![view], shard_count: 4, ..crate::draft::tests::input() };
         let request = Request { shard: 0, wanted: [(0, 5..=9)].into() };
         let mut scan = Scan::new(&mut NoFiles, (String::new(), request), input, 0).unwrap();
         let header = record_header(RecordKind::Entry, 1, 1, 5);

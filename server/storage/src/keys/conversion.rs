@@ -14,10 +14,10 @@ use replication::checkpoint::encrypted::{FileEncryptor, PlainFile};
 use replication::checkpoint::writer::WRITE_BYTES;
 use replication::checkpoint::{CheckpointReader, FileError};
 use replication::cipher::Keyring;
-use replication::ids::{Index, Lsn, ShardId, Term};
+use replication::ids::Lsn;
 use replication::log::envelope::{Decryptor, Encryptor};
 use replication::log::limits::{BLOCK_BYTES, RECORD_BYTES_MAX};
-use replication::log::record::{Fragment, RecordHeader, RecordKind};
+use replication::log::record::{RecordHeader, RecordKind};
 use replication::log::segment::SegmentHeader;
 use replication::log::walk::{Stored, walk_segment};
 use replication::log::{BlockBuffer, LogIdentity, Tail, recover};
@@ -278,21 +278,12 @@ impl<'t> LogCopy<'t> {
         if self.last.map_or(0, |(last, ..)| last.incarnation.0) == incarnation.0 {
             return Ok(());
         }
-        let header = RecordHeader {
-            kind: RecordKind::Seal,
-            fragment: Fragment::WHOLE,
-            lsn: Lsn(lsn.0 + 1),
+        let header = RecordHeader::after(
+            lsn,
+            self.last.map_or(0, |(.., crc)| crc),
+            RecordKind::Seal,
             incarnation,
-            durable: lsn,
-            term: Term(0),
-            index: Index(0),
-            shard: ShardId(0),
-            participants: 0,
-            decided: Index(0),
-            is_encrypted: false,
-            payload_len: 0,
-            previous_crc: self.last.map_or(0, |(.., crc)| crc),
-        };
+        );
         self.record.clear();
         self.encryptor.write(&header, [&[], &[]], &mut self.record);
         self.bytes.extend_from_slice(self.record.bytes());

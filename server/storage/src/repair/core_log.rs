@@ -8,10 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use replication::cipher::Keyring;
-use replication::ids::{Index, ShardId, Term};
+use replication::ids::{Index, ShardId};
 use replication::log::envelope::Encryptor;
 use replication::log::limits::{BLOCK_BYTES, RECORD_BYTES_MAX};
-use replication::log::record::{Fragment, RecordHeader, RecordKind};
+use replication::log::record::{RecordHeader, RecordKind};
 use replication::log::recovery::{Entry, read_chain};
 use replication::log::segment::{SegmentHeader, number_of};
 use replication::log::uses::encode_release;
@@ -163,19 +163,13 @@ impl CoreLog {
         let (number, size_bytes) = (tail.newest + 1, tail.segment_bytes);
         let payload = encode_release(first, released);
         let record = RecordHeader {
-            kind: RecordKind::Release,
-            fragment: Fragment::WHOLE,
-            lsn: replication::ids::Lsn(tail.last_lsn.0 + 1),
-            incarnation: tail.incarnation,
-            durable: tail.last_lsn,
-            term: Term(0),
-            index: Index(0),
-            shard: ShardId(0),
-            participants: 0,
-            decided: Index(0),
-            is_encrypted: false,
             payload_len: payload.len() as u32,
-            previous_crc: tail.last_crc,
+            ..RecordHeader::after(
+                tail.last_lsn,
+                tail.last_crc,
+                RecordKind::Release,
+                tail.incarnation,
+            )
         };
         let header = SegmentHeader { identity: self.identity, number, size_bytes }.encode();
         let mut blocks = BlockBuffer::with_capacity(BLOCK_BYTES + RECORD_BYTES_MAX);

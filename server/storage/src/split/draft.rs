@@ -20,7 +20,7 @@ use replication::ids::{Incarnation, Index, Lsn, ShardId, Term};
 use replication::log::BlockBuffer;
 use replication::log::envelope::Encryptor;
 use replication::log::limits::{BLOCK_BYTES, RECORD_BYTES_MAX};
-use replication::log::record::{Fragment, RecordHeader, RecordKind};
+use replication::log::record::{RecordHeader, RecordKind};
 use replication::log::segment::SegmentHeader;
 use replication::log::uses::encode_release;
 use runtime::disk::segment_path;
@@ -118,19 +118,8 @@ pub fn write_log(
     let released: Vec<_> = (0..identity.shards as u16).map(|id| (ShardId(id), INDEX)).collect();
     let (log, payload) = (identity.log(0), encode_release(1, &released));
     let header = RecordHeader {
-        kind: RecordKind::Release,
-        fragment: Fragment::WHOLE,
-        lsn: Lsn(1),
-        incarnation,
-        durable: Lsn(0),
-        term: Term(0),
-        index: Index(0),
-        shard: ShardId(0),
-        participants: 0,
-        decided: Index(0),
-        is_encrypted: false,
         payload_len: payload.len() as u32,
-        previous_crc: 0,
+        ..RecordHeader::after(Lsn(0), 0, RecordKind::Release, incarnation)
     };
     let mut record = BlockBuffer::with_capacity(RECORD_BYTES_MAX);
     Encryptor::new(log, &identity.keyring).write(&header, [&[], &payload], &mut record);

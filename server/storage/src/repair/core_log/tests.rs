@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt;
 
 use replication::cipher::Keyring;
 use replication::ids::Incarnation;
+use replication::ids::Term;
 use replication::log::limits::SEGMENT_BYTES_MIN;
 use replication::log::{EntryRef, FollowerRetention, LogOperation, LogWriter};
 use runtime::disk::segment_path;
