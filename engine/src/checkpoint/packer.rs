@@ -79,7 +79,8 @@ impl Packer {
         head: Head<'_>,
         value: Value,
         hasher: &Hasher64,
-        (tiering, appender): (&Tiering, &mut Appender),
+        tiering: &Tiering,
+        appender: &mut Appender,
     ) -> Result<(), String> {
         if !tiering.admits(head.key, value.view()) {
             self.add_value(head, value, hasher);

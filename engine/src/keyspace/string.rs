@@ -38,7 +38,7 @@ impl Space<'_> {
         if value.len() >= self.settings.shared_bytes_min && parse_i64(value).is_none() {
             return self.set_shared(key, value, expiry);
         }
-        self.replace_string(key, (value, None), expiry, Entry::set_string, Entry::string);
+        self.replace_string(key, value, None, expiry, Entry::set_string, Entry::string);
     }
 
     /// Shares the receive buffer instead of copying, if the string fills most of it.
@@ -51,7 +51,7 @@ impl Space<'_> {
         let replace = |entry: &mut Entry, value: &[u8]| {
             entry.replace_by(create(entry.key(), value, entry.expires_at_ms()))
         };
-        self.replace_string(key, (value, Some(&shared)), expiry, replace, create);
+        self.replace_string(key, value, Some(&shared), expiry, replace, create);
     }
 
     /// The key's string, if it is shared. Does not count as an access.
@@ -61,14 +61,15 @@ impl Space<'_> {
 
     /// As [`Space::set_string`], but digits stay text: INCRBYFLOAT's result is never int-encoded.
     pub(crate) fn set_text(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
-        self.replace_string(key, (value, None), expiry, Entry::set_text, Entry::text);
+        self.replace_string(key, value, None, expiry, Entry::set_text, Entry::text);
     }
 
     #[inline(always)]
     fn replace_string(
         &mut self,
         key: &[u8],
-        (value, shared): (&[u8], Option<&SharedBytes>),
+        value: &[u8],
+        shared: Option<&SharedBytes>,
         expiry: Expiry,
         replace: impl FnOnce(&mut Entry, &[u8]) -> Replaced,
         create: impl FnOnce(&[u8], &[u8], Option<i64>) -> Entry,

@@ -40,11 +40,11 @@ pub fn write_result(
     }
     let mut stages = Vec::new();
     let Some(profile) = &request.profile else {
-        return write_merged(reply, request, (partial, elapsed_ns), &mut stages, budget);
+        return write_merged(reply, request, partial, elapsed_ns, &mut stages, budget);
     };
     let (is_map, start) = (reply.is_resp3(), reply.position());
     reply.raw(if is_map { b"%2\r\n+Results\r\n" } else { b"*2\r\n" });
-    write_merged(reply, request, (partial, elapsed_ns), &mut stages, budget)
+    write_merged(reply, request, partial, elapsed_ns, &mut stages, budget)
         .inspect_err(|_| reply.truncate(start))?;
     reply.raw(if is_map { b"+Profile\r\n" } else { b"" });
     profile::write(reply, profile, partial, (&stages, elapsed_ns));
@@ -54,7 +54,8 @@ pub fn write_result(
 fn write_merged(
     reply: &mut Reply<'_>,
     request: &Request,
-    (partial, elapsed_ns): (&Partial, u64),
+    partial: &Partial,
+    elapsed_ns: u64,
     stages: &mut Vec<Stage>,
     budget: &mut Budget,
 ) -> search::Result<Option<Cursor>> {
@@ -93,7 +94,7 @@ fn write_merged(
             if request.cursor.is_some() {
                 return Ok(Some(Cursor::new(reply.protocol(), &names, &records)));
             }
-            write_results(reply, total, (records.len(), 1), |reply| {
+            write_results(reply, total, records.len(), 1, |reply| {
                 records.iter().for_each(|it| write_record(reply, &names, it))
             });
         }
@@ -142,7 +143,7 @@ impl Cursor {
             count.min(rest.len() - 1).min(rest.partition_point(|start| start - rest[0] < 1 << 20));
         let has_more = count + 1 < rest.len();
         reply.array(2);
-        write_results(reply, self.starts.len() - 1, (count, 1), |reply| {
+        write_results(reply, self.starts.len() - 1, count, 1, |reply| {
             reply.raw(&self.bytes[rest[0]..rest[count]])
         });
         reply.integer(if has_more { id } else { 0 });
@@ -155,7 +156,8 @@ impl Cursor {
 fn write_results(
     reply: &mut Reply<'_>,
     total: usize,
-    (count, parts): (usize, usize),
+    count: usize,
+    parts: usize,
     write: impl FnOnce(&mut Reply<'_>),
 ) {
     if !reply.is_resp3() {
@@ -214,7 +216,7 @@ fn write_page(
     ];
     let parts: Vec<_> =
         parts.into_iter().filter_map(|(name, is_wanted)| is_wanted.then_some(name)).collect();
-    write_results(reply, total, (page.len(), parts.len()), |reply| {
+    write_results(reply, total, page.len(), parts.len(), |reply| {
         for (at, row) in page.enumerate() {
             let cells = rewritten.get(at).map_or(row.cells.clone(), |it| Cells(it));
             write_parts(reply, &parts, |reply, part| match part {

@@ -80,13 +80,15 @@ impl<E: Entry> Table<E> {
         (at_least, step): (usize, u64),
         visit: impl FnMut(&E),
     ) -> u64 {
-        self.scan_range((expand_cursor(cursor), CURSOR_END), (at_least, step), visit)
+        self.scan_range(expand_cursor(cursor), CURSOR_END, at_least, step, visit)
     }
 
     fn scan_range(
         &self,
-        (mut from, mut end): (u64, u64),
-        (at_least, step): (usize, u64),
+        mut from: u64,
+        mut end: u64,
+        at_least: usize,
+        step: u64,
         mut visit: impl FnMut(&E),
     ) -> u64 {
         let mut visited = 0;
@@ -150,7 +152,7 @@ pub(crate) fn scan_together<'t, E: Entry + 't>(
     let (from, len) = (expand_cursor(cursor), tables.clone().map(Table::len).sum::<usize>());
     let width = CURSOR_END.div_ceil(len.max(1) as u64) * count.clamp(1, len.max(1)) as u64;
     let end = (from + width).next_multiple_of(step).min(CURSOR_END);
-    tables.for_each(|table| _ = table.scan_range((from, end), (usize::MAX, step), &mut visit));
+    tables.for_each(|table| _ = table.scan_range(from, end, usize::MAX, step, &mut visit));
     shorten_cursor(end)
 }
 

@@ -354,11 +354,12 @@ mod tests {
     type Ended = (Vec<(u64, u64)>, GroupStart);
 
     fn restart(base: u64, records: Vec<PositionedRecord<Vec<u8>>>) -> Result<Ended, Contradiction> {
-        restart_behind((base, u64::from(base > 0)), records)
+        restart_behind(base, u64::from(base > 0), records)
     }
 
     fn restart_behind(
-        (index, term): (u64, u64),
+        index: u64,
+        term: u64,
         records: Vec<PositionedRecord<Vec<u8>>>,
     ) -> Result<Ended, Contradiction> {
         let base =
@@ -419,7 +420,7 @@ mod tests {
             entry(3, 2, 2),
             entry(4, 2, 3),
         ];
-        let (applied, start) = restart_behind((2, 2), records).unwrap();
+        let (applied, start) = restart_behind(2, 2, records).unwrap();
         assert_eq!(applied, [(3, 2)]);
         assert_eq!((start.applied, start.entries.len()), (Index(3), 2));
     }
@@ -429,7 +430,7 @@ mod tests {
     #[test]
     fn an_entry_covered_by_the_checkpoint_drops_pending_entries() {
         let records = vec![entry(1, 1, 0), entry(2, 2, 1), entry(3, 2, 1), entry(2, 1, 1)];
-        let (_, start) = restart_behind((2, 1), records).unwrap();
+        let (_, start) = restart_behind(2, 1, records).unwrap();
         assert_eq!((start.applied, start.entries.len()), (Index(2), 0));
     }
 

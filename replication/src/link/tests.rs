@@ -28,7 +28,7 @@ fn range(least: u16, most: u16) -> Versions {
     Versions { least: Version(least), most: Version(most) }
 }
 
-fn not_applied(version: u16, (least, most): (u16, u16)) -> UnsupportedVersion {
+fn not_applied(version: u16, least: u16, most: u16) -> UnsupportedVersion {
     UnsupportedVersion { version: Version(version), applied: range(least, most) }
 }
 
@@ -68,11 +68,11 @@ fn strangers_are_refused() {
         ),
         (
             Hello { version: Version(2), applied: range(1, 2), ..two },
-            LinkError::MustApply { node: 2, error: not_applied(2, (1, 1)) },
+            LinkError::MustApply { node: 2, error: not_applied(2, 1, 1) },
         ),
         (
             Hello { applied: range(2, 3), version: Version(1), ..two },
-            LinkError::CannotApply { node: 2, error: not_applied(1, (2, 3)) },
+            LinkError::CannotApply { node: 2, error: not_applied(1, 2, 3) },
         ),
         (
             Hello { founded: Version(2), ..two },
@@ -134,7 +134,7 @@ fn programs_that_apply_the_clusters_version_agree() {
     let newer = Hello { applied: range(1, 7), version: Version(1), ..two };
     assert!(one.agree(&newer).is_ok() && newer.agree(&one).is_ok());
     let raised = Hello { version: Version(2), ..newer };
-    let error = not_applied(2, (1, 1));
+    let error = not_applied(2, 1, 1);
     assert_eq!(raised.agree(&one), Err(LinkError::CannotApply { node: 1, error }));
     // A node that has not seen the raise yet.
     let behind = Hello { applied: range(1, 2), ..one };

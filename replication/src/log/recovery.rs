@@ -389,7 +389,7 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                     })?;
                     self.tail.votes.insert(header.shard, vote);
                 }
-                self.index_record(&mut usage, (&header, crc), (start, end));
+                self.index_record(&mut usage, &header, crc, start, end);
                 self.last_record_at = (number, start);
                 offset = end;
                 self.tail.last_end = end;
@@ -417,8 +417,10 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
     fn index_record(
         &mut self,
         usage: &mut SegmentUse,
-        (header, crc): (&RecordHeader, u32),
-        (start, end): (u64, u64),
+        header: &RecordHeader,
+        crc: u32,
+        start: u64,
+        end: u64,
     ) {
         let RecordHeader { kind, shard, index, lsn, fragment, .. } = *header;
         self.tail.kept.note(header);

@@ -53,7 +53,7 @@ pub fn hold(store: &dyn ObjectStore, base: &Base, unix_ms: i64, nonce: u64) -> R
 
 /// Deletes some of the objects that a stored catalogue does not need.
 pub fn sweep(store: &dyn ObjectStore, stored: &Catalogue, unix_ms: i64) -> Result<Swept> {
-    Sweep::default().step_within(store, stored, unix_ms, (DELETIONS_PER_STEP_MAX, usize::MAX))
+    Sweep::default().step_within(store, stored, unix_ms, DELETIONS_PER_STEP_MAX, usize::MAX)
 }
 
 /// The writer's deletion of expired objects, in steps that delay no upload for long.
@@ -82,7 +82,7 @@ impl Sweep {
         let is_continued = self.bases == stored.bases;
         let written = if is_continued { stored.object.saturating_sub(self.seen_object) } else { 0 };
         let deletions = (SWEEP_REQUESTS_MIN + 2 * written as usize).min(DELETIONS_PER_STEP_MAX);
-        let swept = self.step_within(store, stored, unix_ms, (deletions, SWEEP_REQUESTS_MIN))?;
+        let swept = self.step_within(store, stored, unix_ms, deletions, SWEEP_REQUESTS_MIN)?;
         self.seen_object = stored.object;
         if swept == Swept::All {
             *self = Sweep::default();
@@ -95,7 +95,8 @@ impl Sweep {
         store: &dyn ObjectStore,
         stored: &Catalogue,
         unix_ms: i64,
-        (deletions_max, manifests_max): (usize, usize),
+        deletions_max: usize,
+        manifests_max: usize,
     ) -> Result<Swept> {
         let (Some(oldest), Some(newest)) = (stored.bases.first(), stored.bases.last()) else {
             return Ok(Swept::All);

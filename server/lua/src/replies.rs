@@ -39,10 +39,10 @@ pub(crate) fn push_reply(
             }
         }
         b'*' | b'>' | b'%' | b'~' => {
-            push_aggregate(frame, rest, (kind, count() as usize), can_pause)?
+            push_aggregate(frame, rest, kind, count() as usize, can_pause)?
         }
         b'|' => {
-            let attributes = push_aggregate(frame, rest, (b'%', count() as usize), false)?;
+            let attributes = push_aggregate(frame, rest, b'%', count() as usize, false)?;
             frame.stack.drop_from(attributes);
             push_reply(frame, rest, false)?
         }
@@ -56,7 +56,8 @@ pub(crate) fn push_reply(
 fn push_aggregate(
     frame: &mut Frame<'_>,
     rest: &mut &[u8],
-    (kind, count): (u8, usize),
+    kind: u8,
+    count: usize,
     can_pause: bool,
 ) -> Result<At, Exit> {
     let is_array = matches!(kind, b'*' | b'>');
@@ -211,13 +212,14 @@ fn write_aggregate(
     let len = (1..).take_while(exists).count();
     frame.spend(len as i32);
     reply.array(len);
-    write_elements(frame, (table, 1..=len), depth, reply)
+    write_elements(frame, table, 1..=len, depth, reply)
 }
 
 /// Writes the remaining elements of an array. Only a result's outermost array can pause midway.
 pub(crate) fn write_elements(
     frame: &mut Frame<'_>,
-    (table, mut remaining): (At, std::ops::RangeInclusive<usize>),
+    table: At,
+    mut remaining: std::ops::RangeInclusive<usize>,
     depth: usize,
     reply: &mut Reply<'_>,
 ) -> Result<(), Exit> {

@@ -220,7 +220,7 @@ fn write_result(frame: &mut Frame<'_>, reply: &mut Reply<'_>) -> Pace {
         return Pace::Go;
     }
     let written = match frame.session.paused_result.take() {
-        Some(remaining) => write_elements(frame, (1, remaining), 1, reply),
+        Some(remaining) => write_elements(frame, 1, remaining, 1, reply),
         None => {
             frame.session.result_start = reply.position();
             write_value(frame, 1, 0, reply)

@@ -62,7 +62,7 @@ pub(crate) fn settle_cluster(
     let mut round = None;
     let mut last_logged = None;
     let found = loop {
-        super::wiped::serve_while_waiting(config, &token, (clients, &mut peers), &client_status)?;
+        super::wiped::serve_while_waiting(config, &token, clients, &mut peers, &client_status)?;
         if round.as_ref().is_some_and(JoinHandle::is_finished)
             && let Some(Ok(answers)) = round.take().map(JoinHandle::join)
         {

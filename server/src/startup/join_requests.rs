@@ -68,7 +68,7 @@ pub(crate) fn ask_cluster(
     tls: Option<&NodeTls>,
     node: u64,
 ) -> Result<Option<PeerCluster>, AskError> {
-    let (key, answer) = send_request(name, (token, tls), node, &ONLY_ASKS)?;
+    let (key, answer) = send_request(name, token, tls, node, &ONLY_ASKS)?;
     Ok(match answer {
         JoinResponse::Cluster(cluster) => {
             Some(PeerCluster { cluster: u128::from_le_bytes(cluster), key })
@@ -83,7 +83,7 @@ pub(super) fn ask_encoded(
     tls: Option<&NodeTls>,
     request: &[u8; FIRST_BYTES],
 ) -> Result<Reply, AskError> {
-    match send_request(name, (token, tls), 0, request)?.1 {
+    match send_request(name, token, tls, 0, request)?.1 {
         JoinResponse::Wait(why) => Ok(match ask_cluster(name, token, tls, 0) {
             Ok(Some(_)) => Reply::WaitForCluster(format!(
                 "{} {name} replied: {why}",
@@ -107,7 +107,8 @@ pub(super) fn ask_encoded(
 /// the answer, and the token's key if the cluster has one.
 fn send_request(
     name: &str,
-    (token, tls): (&Token, Option<&NodeTls>),
+    token: &Token,
+    tls: Option<&NodeTls>,
     node: u64,
     message: &[u8; FIRST_BYTES],
 ) -> Result<(Option<Key>, JoinResponse), AskError> {
@@ -141,7 +142,8 @@ fn send_request(
         if let Some(key) = token.trimmed_key {
             return send_request(
                 name,
-                (&Token { key, trimmed_key: None, ..*token }, tls),
+                &Token { key, trimmed_key: None, ..*token },
+                tls,
                 node,
                 message,
             );

@@ -47,7 +47,7 @@ pub(super) fn check(
         }
         while began.elapsed() < LISTEN_DURATION {
             let why = "This node checks whether a cluster knows it";
-            serve_while_waiting(config, &token, (clients, &mut peers), why)?;
+            serve_while_waiting(config, &token, clients, &mut peers, why)?;
             std::thread::sleep(LOOK_PERIOD);
         }
     }
@@ -59,7 +59,8 @@ pub(super) fn check(
 pub(crate) fn serve_while_waiting(
     config: &Config,
     token: &Token,
-    (clients, peers): (&mut Reception, &mut PeerSessions),
+    clients: &mut Reception,
+    peers: &mut PeerSessions,
     why: &str,
 ) -> Result<(), StartError> {
     let mut is_contacted = false;

@@ -129,7 +129,8 @@ pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce(Selection) -> T) 
 
 /// Like [`try_plan`], but only the expected violation counts.
 pub(crate) fn try_plan_expecting<P: Copy + Debug, O>(
-    (fault, expected): (Fault, &str),
+    fault: Fault,
+    expected: &str,
     seed: u64,
     plan: P,
     run: fn(P) -> Result<O, String>,
@@ -190,7 +191,7 @@ mod tests {
             Ok(())
         }
         let finds = |it: &'static str| {
-            try_plan_expecting((Fault::CutOnce, "lost|stale"), 0, it, run).is_some()
+            try_plan_expecting(Fault::CutOnce, "lost|stale", 0, it, run).is_some()
         };
         assert!(finds("a stale read"));
         assert!(!finds("index out of bounds"));

@@ -59,7 +59,8 @@ pub(crate) fn finish(
 pub(super) fn finish_with_shards(
     directory: NewDirectory,
     path: &Path,
-    (shards, count): (&mut [Box<Shard>], usize),
+    shards: &mut [Box<Shard>],
+    count: usize,
     parent: &str,
     out: &mut impl Write,
 ) -> Result<()> {
@@ -67,8 +68,7 @@ pub(super) fn finish_with_shards(
     let shares = Vec::from_iter(parallel::map(shards.iter_mut(), parallel::processors(), foresee));
     for first in (0..count).step_by(OPEN_FILES_MAX) {
         let targets = first..count.min(first + OPEN_FILES_MAX);
-        write_targets(&directory, (shards, &shares), targets)
-            .with_context(|| cannot_write(path))?;
+        write_targets(&directory, shards, &shares, targets).with_context(|| cannot_write(path))?;
     }
     let keys = shares.iter().flatten().flat_map(|contents| contents.keys).sum();
     conclude(directory, path, (keys, count), parent, out)
@@ -77,7 +77,8 @@ pub(super) fn finish_with_shards(
 /// `shares` has the keys that each of the `shards` gives to each new shard.
 fn write_targets(
     directory: &NewDirectory,
-    (shards, shares): (&mut [Box<Shard>], &[Vec<Contents>]),
+    shards: &mut [Box<Shard>],
+    shares: &[Vec<Contents>],
     targets: Range<usize>,
 ) -> io::Result<()> {
     let begin = |target: usize| {

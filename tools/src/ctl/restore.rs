@@ -306,7 +306,7 @@ fn fill_directory(
     prepare_system(&mut shards[0], out)?;
     let count = options.destination.shards.map_or(shards.len(), usize::from);
     let parent = format!("{} at {}", options.location.archive, time::utc(plan.cut.point.time_ms));
-    destination::finish_with_shards(directory, path, (&mut shards, count), &parent, out)?;
+    destination::finish_with_shards(directory, path, &mut shards, count, &parent, out)?;
     // Freeing each key would take a third of the time, and the process ends soon.
     std::mem::forget(shards);
     writeln!(out, "These are new data: their --archive needs a new prefix.")?;

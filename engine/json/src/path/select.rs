@@ -94,7 +94,7 @@ impl<'a, 'b> Walk<'a, 'b> {
                 }
                 (Selector::Index(index), _) => Step::Index(*index as usize),
                 (Selector::Slice { start, end, step }, Value::Array(array)) => {
-                    self.for_slice(array, (*start, *end, *step), &mut enter)?;
+                    self.for_slice(array, *start, *end, *step, &mut enter)?;
                     continue;
                 }
                 (Selector::Slice { .. }, _) => continue,
@@ -178,7 +178,9 @@ impl<'a, 'b> Walk<'a, 'b> {
     fn for_slice(
         &mut self,
         array: Array<'a>,
-        (start, end, step): (Option<i64>, Option<i64>, i64),
+        start: Option<i64>,
+        end: Option<i64>,
+        step: i64,
         each: &mut impl FnMut(&mut Self, Step<'_>, Value<'a>) -> Result,
     ) -> Result {
         let len = array.len() as i64;

@@ -108,7 +108,8 @@ impl Matcher<'_> {
     pub(super) fn match_circle(
         &mut self,
         field: usize,
-        (center, meters): (Point, f64),
+        center: Point,
+        meters: f64,
         candidates: Candidates<'_>,
     ) -> Vec<Match> {
         let points = &self.segment.columns[field].points;

@@ -293,7 +293,7 @@ impl<'a> Matcher<'a> {
             }
             Node::Numbers { field, min, max } => self.match_numbers(*field, *min, *max, candidates),
             Node::Circle { field, center, meters } => {
-                self.match_circle(*field, (*center, *meters), candidates)
+                self.match_circle(*field, *center, *meters, candidates)
             }
             Node::Shape { field, query } => self.match_shapes(*field, query, candidates)?,
             Node::VectorRange(at) => {
@@ -443,7 +443,9 @@ impl<'a> Matcher<'a> {
                 }
                 Some(terms) => this.collect_occurrences(terms, lists[at].to_mut())?,
                 None => this.match_phrase_range(
-                    (slots, slop, in_order),
+                    slots,
+                    slop,
+                    in_order,
                     &lists,
                     at - slots.len(),
                     matches,
@@ -473,7 +475,9 @@ impl<'a> Matcher<'a> {
 
     fn match_phrase_range(
         &mut self,
-        (slots, slop, in_order): (&[Vec<usize>], u32, bool),
+        slots: &[Vec<usize>],
+        slop: u32,
+        in_order: bool,
         lists: &[Cow<'_, [Occurrence]>],
         range: usize,
         matches: &mut Vec<Match>,

@@ -122,7 +122,7 @@ fn write_fields(
         let start = row.len();
         let mut render = |identifier| {
             if let Some(it) = document {
-                write_stored(request, column, (it, identifier), row);
+                write_stored(request, column, it, identifier, row);
             }
         };
         match &column.origin {
@@ -162,7 +162,8 @@ fn write_fields(
 fn write_stored(
     request: &Request,
     column: &Column,
-    (document, identifier): (&dyn Document, &str),
+    document: &dyn Document,
+    identifier: &str,
     row: &mut Vec<u8>,
 ) {
     let is_search = request.command == Command::Search;

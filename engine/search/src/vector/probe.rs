@@ -174,7 +174,7 @@ impl Probe {
             };
             let selection = selected.take().unwrap_or_else(|| select(list));
             let next = (next, &selected.insert(select(next))[..]);
-            self.scan_list((index, query), (list, &selection), next, eligible);
+            self.scan_list(index, query, list, &selection, next, eligible);
             self.lists_done += 1;
             budget.spend(100 + list.codes.len() * self.target.values.len() / 64);
             if budget.is_spent() {
@@ -198,8 +198,10 @@ impl Probe {
 
     fn scan_list(
         &mut self,
-        (index, query): (&VectorIndex, &VectorQuery),
-        (list, selection): (&List, &[u32]),
+        index: &VectorIndex,
+        query: &VectorQuery,
+        list: &List,
+        selection: &[u32],
         (next, next_selection): (&List, &[u32]),
         eligible: &mut DocSet,
     ) {

@@ -153,7 +153,8 @@ fn client_kill(
 pub(crate) fn list_clients(
     context: &Context,
     clients: &mut Clients,
-    (requester, caller): (Requester, Option<&Connection>),
+    requester: Requester,
+    caller: Option<&Connection>,
     filter: &ClientFilter,
 ) -> CoreResponse {
     let listed_caller = caller.filter(|it| filter.fits(it, context.now));

@@ -72,7 +72,7 @@ pub(crate) fn log_in(
                 let Rejection { reason, detail } = &rejection;
                 tokens::log_token_failure(context, connection, name, reason, detail);
             }
-            record_failed_login(context, connection, Reason::Password, (command, name), &rejection);
+            record_failed_login(context, connection, Reason::Password, command, name, &rejection);
             // The restore may not have reached this user yet, and clients give up after WRONGPASS.
             let may_be_restored = context.bars_logins && name != DEFAULT;
             Err(if may_be_restored { super::loading::LOADING_ERROR } else { WRONG_PASSWORD })
@@ -97,7 +97,7 @@ pub(crate) fn log_in_by_certificate(
     let name = names.first().map_or(&[][..], AsRef::as_ref);
     let detail = "it names no enabled user who logs in by certificate".into();
     let rejection = Rejection { reason: "certificate", detail };
-    record_failed_login(context, connection, Reason::Certificate, (b"", name), &rejection);
+    record_failed_login(context, connection, Reason::Certificate, b"", name, &rejection);
 }
 
 /// The delay for a login command, if any. A correct password waits as long as a wrong one;
@@ -167,13 +167,14 @@ fn record_failed_login(
     context: &mut Context,
     connection: &Connection,
     kind: Reason,
-    (command, name): (&[u8], &[u8]),
+    command: &[u8],
+    name: &[u8],
     Rejection { reason, detail }: &Rejection,
 ) {
     context.audit_client("login-refused", connection, |line| {
         line.text("name", name).text("reason", reason).text("detail", detail)
     });
-    report_denial(context, connection, (kind, "toplevel"), command, name);
+    report_denial(context, connection, kind, "toplevel", command, name);
 }
 
 fn delay_ms(context: &Context, connection: &Connection) -> u64 {

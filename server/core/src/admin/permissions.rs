@@ -122,13 +122,7 @@ pub(crate) fn log_denial(
         let line = line.text("reason", Reason::NAMES[reason as usize]);
         line.text("object", object).text("context", acl_context)
     });
-    report_denial(
-        context,
-        connection,
-        (reason, acl_context),
-        object,
-        &connection.login.user().name,
-    );
+    report_denial(context, connection, reason, acl_context, object, &connection.login.user().name);
 }
 
 /// A proxying follower injects some commands itself, and relies on their effect. Commands that it
@@ -255,7 +249,8 @@ pub(crate) fn refresh_login(context: &Context, connection: &mut Connection) -> b
 pub(crate) fn report_denial(
     context: &mut Context,
     connection: &Connection,
-    (reason, acl_context): (Reason, &'static str),
+    reason: Reason,
+    acl_context: &'static str,
     object: &[u8],
     user: &[u8],
 ) {

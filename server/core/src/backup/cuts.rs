@@ -94,7 +94,7 @@ pub(crate) fn on_message(core: &mut Core, from: NodeId, message: CutMessage) {
         (Step::Hold(max_hold_ms), _) => on_hold(core, from, id, max_hold_ms),
         (Step::Release, _) => on_release(core, id),
         (Step::Made { time_ms, since_ms, mark }, _) => {
-            store_cut(core, made_cut(notes, (time_ms, since_ms), mark));
+            store_cut(core, made_cut(notes, time_ms, since_ms, mark));
         }
         (Step::Noted, Some(attempt)) => {
             attempt.take_notes(from, notes);
@@ -263,7 +263,7 @@ fn finish(core: &mut Core) {
     let (mark, mut requester) = has_mark.then(|| archiving.marks.pop_front()).flatten().unzip();
     let mark = mark.unwrap_or_default();
     if is_logged && !notes.is_empty() {
-        let cut = made_cut(&notes, (time_ms, since_ms), mark.clone());
+        let cut = made_cut(&notes, time_ms, since_ms, mark.clone());
         archiving.unlogged.queue.push_back((cut, requester.take()));
     }
     broadcast_to_nodes(
@@ -275,11 +275,7 @@ fn finish(core: &mut Core) {
     }
 }
 
-fn made_cut(
-    notes: &[ShardCutPoint],
-    (time_ms, since_ms): (i64, Option<i64>),
-    mark: String,
-) -> MadeCut {
+fn made_cut(notes: &[ShardCutPoint], time_ms: i64, since_ms: Option<i64>, mark: String) -> MadeCut {
     let (indexes, keys) = notes.iter().map(|note| (note.index, note.keys)).unzip();
     MadeCut { effect: CutEffect { mark, time_ms, indexes, keys }, since_ms }
 }

@@ -36,11 +36,7 @@ impl Connection {
     }
 
     /// Schedules another run of an unfinished command without arguments, such as UNSUBSCRIBE.
-    pub(crate) fn repeat_piece(
-        &mut self,
-        (spec, epoch): (&'static CommandSpec, u32),
-        args: Args<'_>,
-    ) {
+    pub(crate) fn repeat_piece(&mut self, spec: &'static CommandSpec, epoch: u32, args: Args<'_>) {
         let command = OwnedArgs::copy_of(args);
         self.pieces = Some(Box::new(SplitCommand { spec, period: epoch, command, next_arg: 1 }));
     }

@@ -58,12 +58,13 @@ impl Context {
     pub(crate) fn complete_command(
         &mut self,
         started: Started,
-        (spec, args): (&'static CommandSpec, Args<'_>),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
         reply_bytes: usize,
         client: LoggedClient<'_>,
     ) {
         let timing = self.count_started(started);
-        self.record_outcome(timing, (spec, args), reply_bytes, client);
+        self.record_outcome(timing, spec, args, reply_bytes, client);
     }
 
     /// Counts a command that is sure to complete. The result is for [`Context::record_outcome`].
@@ -85,14 +86,15 @@ impl Context {
     pub(crate) fn record_outcome(
         &mut self,
         timing: Option<Timing>,
-        (spec, args): (&'static CommandSpec, Args<'_>),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
         reply_bytes: usize,
         client: LoggedClient<'_>,
     ) {
         let slow = match timing {
             Some(timing) => self.record_command(timing, spec, args, reply_bytes),
             None if reply_bytes < self.measures.logged_bytes_min => return,
-            None => self.record_cost((self.host.monotonic_ns(), 0), spec, args, reply_bytes),
+            None => self.record_cost(self.host.monotonic_ns(), 0, spec, args, reply_bytes),
         };
         match (slow, client) {
             (Some(slow), LoggedClient::Local(connection)) => self.log_slow(connection, slow),
@@ -127,7 +129,7 @@ impl Context {
         if bytes < self.measures.logged_bytes_min && !self.measures.is_slow(spec, ns) {
             return None;
         }
-        self.record_cost((timing.began_ns + ns, ns), spec, args, reply_bytes)
+        self.record_cost(timing.began_ns + ns, ns, spec, args, reply_bytes)
     }
 
     /// Feeds the hot key tracker. Returns a log entry if the command was slow or large.
@@ -135,7 +137,8 @@ impl Context {
     #[inline(never)]
     fn record_cost(
         &mut self,
-        (ended_ns, ns): (u64, u64),
+        ended_ns: u64,
+        ns: u64,
         spec: &'static CommandSpec,
         args: Args<'_>,
         reply_bytes: usize,

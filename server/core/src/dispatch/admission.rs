@@ -141,7 +141,7 @@ impl Core {
         args: &Args<'_>,
     ) -> bool {
         let result = check(self, Operation::Command(connection, spec, args));
-        result.map_err(|obstacle| self.turn_away(connection, (spec, *args), obstacle)).is_ok()
+        result.map_err(|obstacle| self.turn_away(connection, spec, *args, obstacle)).is_ok()
     }
 
     /// Refuses or postpones a command of this core's client.
@@ -149,7 +149,8 @@ impl Core {
     pub(crate) fn turn_away(
         &mut self,
         connection: &mut Connection,
-        (spec, args): (&'static CommandSpec, Args<'_>),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
         obstacle: Obstacle,
     ) {
         match obstacle {
@@ -316,7 +317,7 @@ impl Core {
             return;
         }
         let is_ordered = may_write(connection, spec) && self.orders_writes();
-        if is_ordered && self.dispatch_after_writes(connection, (spec, args), &needed) {
+        if is_ordered && self.dispatch_after_writes(connection, spec, args, &needed) {
             return;
         }
         match self.route(&needed) {
@@ -326,7 +327,7 @@ impl Core {
             Route::Here if is_ordered => self.run_in_order(connection, (spec, args), &needed),
             Route::Here => self.run_locally(connection, spec, args, &needed),
             Route::Core { core, shard } if connection.scope.is_some() => {
-                self.redirect_from_core_port(connection, (core, shard), spec, args);
+                self.redirect_from_core_port(connection, core, shard, spec, args);
             }
             Route::Core { core, shard }
                 if may_forward(self, connection, spec, args)
@@ -370,7 +371,8 @@ impl Core {
     fn dispatch_after_writes(
         &mut self,
         connection: &mut Connection,
-        (spec, args): (&'static CommandSpec, Args<'_>),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
         needed: &[u16],
     ) -> bool {
         self.forget_durable_writes(connection);
@@ -438,7 +440,8 @@ impl Core {
     fn redirect_from_core_port(
         &mut self,
         connection: &mut Connection,
-        (core, shard): (u16, u16),
+        core: u16,
+        shard: u16,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {

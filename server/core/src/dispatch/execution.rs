@@ -141,7 +141,7 @@ impl Core {
         args: Args<'_>,
         caller: Caller,
     ) -> (usize, Outcome) {
-        if let Some(start) = self.deny_destinations(connection, (spec, args), caller) {
+        if let Some(start) = self.deny_destinations(connection, spec, args, caller) {
             return (start, Outcome::Rejected);
         }
         self.context.settings.visible_keys = visible_keys(connection, spec, caller.db);
@@ -179,12 +179,7 @@ impl Core {
             Outcome::Shared(bytes) => end - start + bytes.len(),
             Outcome::Rejected | Outcome::Blocked(_) | Outcome::Large => return (start, outcome),
         };
-        self.context.complete_command(
-            started,
-            (spec, args),
-            reply_bytes,
-            recipient.logged_client(),
-        );
+        self.context.complete_command(started, spec, args, reply_bytes, recipient.logged_client());
         (start, outcome)
     }
 
@@ -214,7 +209,8 @@ impl Core {
         let bytes = connection.replies.unsent_bytes().saturating_sub(unsent_before);
         self.context.record_outcome(
             started.timing,
-            (spec, args),
+            spec,
+            args,
             bytes,
             LoggedClient::Local(connection),
         );
@@ -234,7 +230,8 @@ impl Core {
     fn deny_destinations(
         &mut self,
         connection: &mut Connection,
-        (spec, args): (&'static CommandSpec, Args<'_>),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
         caller: Caller,
     ) -> Option<usize> {
         let site = match connection.last_command {

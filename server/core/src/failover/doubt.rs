@@ -63,7 +63,8 @@ impl Tunnels {
     #[inline]
     pub(crate) fn prepare_commands(
         &mut self,
-        (context, replication): (&Context, &Replication),
+        context: &Context,
+        replication: &Replication,
         client: ConnId,
         tunnel: &mut Tunnel,
     ) -> bool {
@@ -80,7 +81,7 @@ impl Tunnels {
             if tunnel.queue.is_under_way() {
                 return tunnel.ledger.is_none();
             }
-            self.begin_ledger((context, replication), client, tunnel);
+            self.begin_ledger(context, replication, client, tunnel);
         }
         let Some(ledger) = &mut tunnel.ledger else { return true };
         ledger.forget_before(ledger.id_after(answered_count));
@@ -106,7 +107,8 @@ impl Tunnels {
     #[cold]
     fn begin_ledger(
         &mut self,
-        (context, replication): (&Context, &Replication),
+        context: &Context,
+        replication: &Replication,
         client: ConnId,
         tunnel: &mut Tunnel,
     ) {

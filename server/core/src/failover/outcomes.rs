@@ -110,7 +110,8 @@ impl Core {
     #[inline(never)]
     pub(crate) fn log_part_outcome(
         &mut self,
-        (label, part): (Label, &Part),
+        label: Label,
+        part: &Part,
         merge: Option<(Merge, usize)>,
         has_changed: bool,
         reply: &[u8],

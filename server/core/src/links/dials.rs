@@ -241,7 +241,7 @@ impl Links {
                 let (address_count, jitter) = (self.address_count(node), self.rng.next_u64());
                 let Some(peer) = self.peers.get_mut(&node) else { return };
                 if peer.addresses.contains(address) {
-                    self.stats.on_unreachable(node, address, (link, &mut peer.told), error);
+                    self.stats.on_unreachable(node, address, link, &mut peer.told, error);
                 } else {
                     // A guess from the seed list may be another node's address: do not log it.
                     self.stats.unreachable += 1;

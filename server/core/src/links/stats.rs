@@ -86,7 +86,8 @@ impl LinkStats {
         &mut self,
         node: NodeId,
         address: SocketAddr,
-        (link, is_logged): (u16, &mut bool),
+        link: u16,
+        is_logged: &mut bool,
         error: OsError,
     ) {
         self.unreachable += 1;

@@ -194,7 +194,7 @@ impl LongJob {
     pub(crate) fn count(&self, context: &mut Context, client: LoggedClient<'_>) {
         let started = context.started_at(self.spec, self.began_ns);
         let args = self.command.as_args();
-        context.complete_command(started, (self.spec, args), self.job.replies.len(), client);
+        context.complete_command(started, self.spec, args, self.job.replies.len(), client);
     }
 
     /// The trip whose shards the job holds.

@@ -50,7 +50,7 @@ impl Pubsub {
         };
         let mut text = confirmations.text;
         if args.len() == 1 && subscriptions.count(kind) > 0 {
-            connection.repeat_piece((spec, epoch), args);
+            connection.repeat_piece(spec, epoch, args);
         }
         if connection.is_tunnelled() && connection.pieces.is_none() {
             text.extend_from_slice(if subscriptions.is_empty() {
@@ -101,7 +101,7 @@ impl Pubsub {
         if let Some(mut subscriptions) =
             connection.subscriptions.take().filter(|_| !connection.is_sentinel)
         {
-            self.remove_subscriptions(context, (connection.id, &mut subscriptions), usize::MAX);
+            self.remove_subscriptions(context, connection.id, &mut subscriptions, usize::MAX);
         }
     }
 
@@ -123,7 +123,7 @@ impl Pubsub {
     #[inline]
     pub(crate) fn drain_pending_removals(&mut self, context: &mut Context) {
         let Some((conn, mut subscriptions)) = self.pending_removals.pop() else { return };
-        self.remove_subscriptions(context, (conn, &mut subscriptions), context.names_per_turn());
+        self.remove_subscriptions(context, conn, &mut subscriptions, context.names_per_turn());
         self.pending_removals.extend((!subscriptions.is_empty()).then_some((conn, subscriptions)));
     }
 
@@ -131,7 +131,8 @@ impl Pubsub {
     fn remove_subscriptions(
         &mut self,
         context: &mut Context,
-        (conn, subscriptions): (ConnId, &mut Subscriptions),
+        conn: ConnId,
+        subscriptions: &mut Subscriptions,
         names_max: usize,
     ) {
         for kind in Kind::ALL {

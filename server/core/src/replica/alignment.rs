@@ -75,7 +75,8 @@ pub(super) fn on_floor_message(
     links: &mut Links,
     replicas: &mut Replicas,
     context: &mut Context,
-    (from, shard): (NodeId, ShardId),
+    from: NodeId,
+    shard: ShardId,
     body: &[u8],
 ) {
     let now_ns = context.now.mono_ns.max(context.host.monotonic_ns());

@@ -103,7 +103,7 @@ impl Replicas {
             if Fault::ReadPointIgnored.is_injected() { NO_LIMIT } else { index };
         replica.limit.is_pinned &= index != NO_LIMIT;
         let through = if self.awaits_offload && !is_claimed { Index(0) } else { index };
-        self.apply_committed(context, store, (ShardId(shard), through), &mut replica);
+        self.apply_committed(context, store, ShardId(shard), through, &mut replica);
         let is_reached = index == NO_LIMIT || replica.applied >= index;
         self.put(shard, replica);
         is_reached

@@ -186,7 +186,7 @@ impl Replication {
             }
             self.replicas.spare_work = Some(work);
             let through = if self.replicas.awaits_offload { Index(0) } else { Index(u64::MAX) };
-            self.replicas.apply_committed(context, store, (shard, through), replica);
+            self.replicas.apply_committed(context, store, shard, through, replica);
             let has_changed = advance_replica_state(context, store, shard, replica);
             if !has_changed || context.lifecycle.failure().is_some() {
                 break;

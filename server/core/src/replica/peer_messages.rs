@@ -40,7 +40,7 @@ impl Replication {
             ANNOUNCEMENT => self.on_announcement(context, from, body),
             COMMIT_INDEX_QUERY => {
                 let Replication { links, replicas, .. } = self;
-                on_floor_message(links, replicas, context, (from, shard), body);
+                on_floor_message(links, replicas, context, from, shard, body);
             }
             SYSTEM_REPORT..=SYSTEM_CHUNK | SETTINGS | SCRIPTS => {
                 self.system.on_system_message(&mut self.settings, context, from, kind, body)
@@ -51,7 +51,7 @@ impl Replication {
             },
             EVENTS => self.events.on_message(context, from, body),
             SHARD_REPORTS..=CUT | SEARCH_REQUEST | SEARCH_RESULT => {
-                self.on_spread_message(context, (from, shard), kind, body)
+                self.on_spread_message(context, from, shard, kind, body)
             }
             crate::mesh::kinds::ONLINE_SPLIT => self.on_split_message(context, from, body),
             crate::mesh::kinds::COLD_VALUES => {
@@ -65,7 +65,7 @@ impl Replication {
             crate::mesh::kinds::SUBSCRIBERS => self.on_subscriber_notice(body),
             HEALTH => self.membership.health.on_report(from, body),
             CHECKPOINT_CHUNK | TRANSFER_PROGRESS | VALUE_BYTES => {
-                self.on_transfer_message(context, checkpoints, (from, shard), kind, body)
+                self.on_transfer_message(context, checkpoints, from, shard, kind, body)
             }
             _ => context.counters.add(Counter::UnknownPeerMessages, 1),
         }

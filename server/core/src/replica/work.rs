@@ -150,7 +150,8 @@ impl Replicas {
         &mut self,
         context: &mut Context,
         store: &mut Store,
-        (shard, through): (ShardId, Index),
+        shard: ShardId,
+        through: Index,
         replica: &mut Replica,
     ) {
         if replica.pending.is_empty() {
@@ -294,7 +295,7 @@ fn send_envelope(
     Envelope { to, mut bytes, long_entry, is_heartbeat, checkpoint }: Envelope,
 ) {
     if let Some(index) = checkpoint {
-        return catch_up.send_checkpoint(context, shard, replica, (to, index), bytes);
+        return catch_up.send_checkpoint(context, shard, replica, to, index, bytes);
     }
     if long_entry.is_some() || context.is_long_entry(bytes.len()) {
         let end = Bytes::from_static(&[OF_GROUP]);

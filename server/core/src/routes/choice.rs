@@ -139,7 +139,7 @@ fn choose_route(
     };
     let shares_trip = has_inline_writes(core, connection)
         || sharers_min.is_some_and(|min_count| {
-            pipelined_operations(core, connection, (ahead, input), planned)
+            pipelined_operations(core, connection, ahead, input, planned)
                 .filter(|(starts_operation, _)| *starts_operation)
                 .nth(min_count - 1)
                 .is_some()
@@ -158,8 +158,7 @@ fn choose_route(
         }
         return Waiting::Scatter { command, needed };
     }
-    if !shares_trip
-        && let Some(way) = delegation::choose_way(core, connection, (spec, args), &needed)
+    if !shares_trip && let Some(way) = delegation::choose_way(core, connection, spec, args, &needed)
     {
         delegation::send(core, connection, (spec, command), (way, needed));
         return Waiting::Delegation;
@@ -275,7 +274,8 @@ fn add_batch(
 pub(super) fn pipelined_operations<'a>(
     core: &'a Core,
     connection: &'a Connection,
-    (ahead, input): (&'a ReadAhead, &'a [u8]),
+    ahead: &'a ReadAhead,
+    input: &'a [u8],
     first: usize,
 ) -> impl Iterator<Item = (bool, ShardSet)> {
     let commands = (first..ahead.count()).take(COMMANDS_AHEAD_MAX).map_while(move |index| {

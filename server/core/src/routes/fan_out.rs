@@ -207,7 +207,7 @@ impl Core {
             _ if self.client_moves.defer(requester, request) => CoreResponse::Later,
             CoreRequest::Snapshot => CoreResponse::Snapshot(Box::new(self.stats_snapshot())),
             CoreRequest::Clients(filter) => {
-                list_clients(context, &mut self.clients, (requester, caller.as_deref()), filter)
+                list_clients(context, &mut self.clients, requester, caller.as_deref(), filter)
             }
             CoreRequest::KillClients(filter) => {
                 let count = kill::kill_clients(self, filter, caller);

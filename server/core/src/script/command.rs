@@ -44,7 +44,7 @@ impl Scripts {
             () if has_source && self.find(spec, args).is_none() => {
                 self.compile(args.at(1)).ok().map(|it| self.load_update(context, it, false, source))
             }
-            () => self.cache_update_for(context, (spec.name, source), args).ok().flatten(),
+            () => self.cache_update_for(context, spec.name, source, args).ok().flatten(),
         };
         match update {
             // No timestamp: only the leader orders the flush relative to other nodes' loads.
@@ -60,7 +60,8 @@ impl Scripts {
     pub(crate) fn cache_update_for(
         &self,
         context: &Context,
-        (name, source): (&str, ScriptOrigin),
+        name: &str,
+        source: ScriptOrigin,
         args: Args<'_>,
     ) -> Result<Option<ScriptMessage>, CommandError> {
         let has_mode = args.len() == 3 && (args.is(2, "sync") || args.is(2, "async"));
@@ -83,7 +84,7 @@ impl Scripts {
         args: Args<'_>,
     ) -> CommandResult {
         let find = |arg| self.cache.get(&parse_sha(arg)?);
-        match (self.cache_update_for(context, (name, ScriptOrigin::Client), args)?, name) {
+        match (self.cache_update_for(context, name, ScriptOrigin::Client, args)?, name) {
             (Some(update), _) => {
                 connection.reply(|reply| match &update {
                     ScriptMessage::Cached { script, .. } => reply.bulk(&script.sha),

@@ -165,7 +165,7 @@ impl LogScheduler {
                     || self.is_sharing()
                     || self.is_lone_writer =>
             {
-                self.schedule_shared(context, log, device, (latency_ns, needs_own_log));
+                self.schedule_shared(context, log, device, latency_ns, needs_own_log);
                 self.watch_oldest_write(device, now_ns);
             }
             device => {
@@ -209,7 +209,8 @@ impl LogScheduler {
         context: &mut Context,
         log: &mut LogWriter,
         device: &Device,
-        (latency_ns, needs_own_log): (Option<u64>, bool),
+        latency_ns: Option<u64>,
+        needs_own_log: bool,
     ) {
         let (core, now_ns) = (context.id, context.now.mono_ns);
         let is_flush_due = log.journaled_bytes() > 0 && now_ns >= self.flush_at_ns;

@@ -184,7 +184,7 @@ fn encrypt_log(path: &Path, log: LogIdentity, keyring: &Keyring) -> Result<(), S
         let mut copy = LogCopy::new(log, keyring, &tail);
         for file in source.files().to_vec().iter().filter(|file| file.number <= tail.newest) {
             let mut out = create(&with_suffix(&file.path, SUFFIX))?;
-            copy.copy_segment(&mut source, (file.number, file.size_bytes), &mut out)?;
+            copy.copy_segment(&mut source, file.number, file.size_bytes, &mut out)?;
             out.sync_all()?;
         }
         sync(path)?;
@@ -223,7 +223,8 @@ impl<'t> LogCopy<'t> {
     fn copy_segment(
         &mut self,
         source: &mut SegmentFiles,
-        (number, size_bytes): (u64, u64),
+        number: u64,
+        size_bytes: u64,
         out: &mut File,
     ) -> Result<(), StartError> {
         self.bytes = vec![0; BLOCK_BYTES];

@@ -29,7 +29,8 @@ fn serving_leaders(world: &World) -> Option<Vec<(usize, u64)>> {
 /// Returns the time taken. Inspecting all replicas is slow, so this polls every `every_ns`.
 fn await_state(
     world: &mut World,
-    (every_ns, within_ns): (u64, u64),
+    every_ns: u64,
+    within_ns: u64,
     condition: impl Fn(&World) -> bool,
 ) -> Result<u64, String> {
     let began_ns = world.now_ns;
@@ -46,7 +47,7 @@ fn await_state(
 fn await_balance(world: &mut World, phase: &str) -> Result<(usize, usize), String> {
     let began_ns = world.now_ns;
     loop {
-        await_state(world, (200 * MS, PLACED_NS_MAX), World::is_placed)
+        await_state(world, 200 * MS, PLACED_NS_MAX, World::is_placed)
             .map_err(|it| format!("{phase}: {it}"))?;
         let (before, took_ms) = (serving_leaders(world), (world.now_ns - began_ns) / MS);
         world.run_for(1_000 * MS)?;
@@ -73,7 +74,7 @@ fn await_service(
     before: &[(usize, u64)],
 ) -> Result<Vec<(usize, u64)>, String> {
     let took_ms =
-        await_state(world, (10 * MS, SERVED_NS_MAX), |world| serving_leaders(world).is_some());
+        await_state(world, 10 * MS, SERVED_NS_MAX, |world| serving_leaders(world).is_some());
     let took_ms = took_ms.map_err(|it| format!("{phase}: {it}"))?;
     let after = serving_leaders(world).unwrap_or_default();
     let terms: Vec<u64> = after.iter().zip(before).map(|(now, then)| now.1 - then.1).collect();
@@ -86,7 +87,7 @@ fn join(world: &mut World, count: u16) -> Result<(), String> {
     let began_ns = world.now_ns;
     for _ in 0..count {
         world.add_machine();
-        await_state(world, (10 * MS, PLACED_NS_MAX), |world| world.joining.is_none())?;
+        await_state(world, 10 * MS, PLACED_NS_MAX, |world| world.joining.is_none())?;
     }
     println!("{count} machines have joined after {} ms", (world.now_ns - began_ns) / MS);
     Ok(())
@@ -104,7 +105,7 @@ pub fn run([nodes, joining, shards, cores]: [u16; 4]) -> Result<(), String> {
         Plan { nodes: INITIAL_NODES.into(), shards, cores, kinds: 0, operations: 300, ..plan(2) };
     let mut world = World::new(plan.spread())?;
     world.keep_spread();
-    await_state(&mut world, (50 * MS, PLACED_NS_MAX), World::is_placed)?;
+    await_state(&mut world, 50 * MS, PLACED_NS_MAX, World::is_placed)?;
     join(&mut world, nodes - INITIAL_NODES)?;
     await_balance(&mut world, "spread")?;
     let before = link_bytes(&world);

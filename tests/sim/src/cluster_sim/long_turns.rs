@@ -13,7 +13,7 @@ pub(super) struct LongTurn {
 
 impl World {
     /// Returns the time until the pause ends, or until the watcher first samples it.
-    pub(super) fn begin_pause(&mut self, (machine, core): (usize, u16), pause_ns: u64) -> u64 {
+    pub(super) fn begin_pause(&mut self, machine: usize, core: u16, pause_ns: u64) -> u64 {
         let host = &mut self.machines[machine];
         if !std::mem::take(&mut host.is_next_pause_busy) {
             return pause_ns;
@@ -26,7 +26,8 @@ impl World {
     /// Takes a sample. Returns the time until the next one, or `None` if the pause is over.
     pub(super) fn watch_long_turn(
         &mut self,
-        (machine, core): (usize, u16),
+        machine: usize,
+        core: u16,
         began_ns: u64,
     ) -> Option<u64> {
         let (now_ns, host) = (self.now_ns, &mut self.machines[machine]);

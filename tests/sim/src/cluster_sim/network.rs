@@ -31,7 +31,7 @@ impl World {
     }
 
     /// Allocates a connection endpoint on a core.
-    pub(crate) fn new_end(&mut self, (machine, core): (usize, u16)) -> (ConnId, End) {
+    pub(crate) fn new_end(&mut self, machine: usize, core: u16) -> (ConnId, End) {
         let conn = self.machines[machine].take_slot(core);
         (conn, End::Node { machine, start: self.machines[machine].start, conn })
     }
@@ -48,7 +48,7 @@ impl World {
     pub(crate) fn hand_on(&mut self, machine: usize, conn: ConnId, to: u16, bytes: Vec<u8>) {
         let Some((wire, end)) = self.find_wire(machine, conn) else { return };
         self.machines[machine].free_slot(conn);
-        let (conn, other) = self.new_end((machine, to));
+        let (conn, other) = self.new_end(machine, to);
         self.machines[machine].set_wire(conn, wire);
         let Some(connection) = self.wires.get_mut(wire) else { return };
         connection.ends[end] = other;
@@ -61,7 +61,8 @@ impl World {
 
     pub(crate) fn on_dial(
         &mut self,
-        (machine, core): (usize, u16),
+        machine: usize,
+        core: u16,
         start: u32,
         attempt: u64,
         address: SocketAddr,
@@ -80,8 +81,8 @@ impl World {
             return self.fail_dial((machine, core), attempt, ECONNREFUSED);
         }
         let peer_core = self.any_core(to);
-        let (conn, end) = self.new_end((machine, core));
-        let (peer_conn, other) = self.new_end((to, peer_core));
+        let (conn, end) = self.new_end(machine, core);
+        let (peer_conn, other) = self.new_end(to, peer_core);
         let wire = self.wires.join([end, other]);
         self.machines[machine].set_wire(conn, wire);
         self.machines[to].set_wire(peer_conn, wire);
@@ -275,7 +276,7 @@ mod tests {
         for is_silent in [false, true] {
             let mut world = World::new(plan(0)).unwrap();
             world.run_until(1_000_000_000, "a start", |it| it.machines[0].is_up()).unwrap();
-            let ends = [world.new_end((0, 0)).1, world.new_end((0, 0)).1];
+            let ends = [world.new_end(0, 0).1, world.new_end(0, 0).1];
             let wire = world.wires.join(ends);
             world.stop(0, is_silent, 0);
             assert!(world.wires.get_mut(wire).is_none());

@@ -130,7 +130,7 @@ impl World {
         let pause_ns = std::mem::take(&mut host.stops_in_turn_ns);
         if pause_ns > 0 {
             host.in_turn[core_index] = true;
-            let pause_ns = self.begin_pause((machine, core), pause_ns);
+            let pause_ns = self.begin_pause(machine, core, pause_ns);
             self.after(pause_ns, Event::Rest { machine, core, start, began_ns });
             return Ok(());
         }
@@ -140,7 +140,8 @@ impl World {
     /// Resumes a turn that was paused after it read the clock.
     pub(crate) fn on_rest(
         &mut self,
-        (machine, core): (usize, u16),
+        machine: usize,
+        core: u16,
         start: u32,
         began_ns: u64,
     ) -> Result<(), String> {
@@ -148,7 +149,7 @@ impl World {
         if host.start != start || !host.is_up() {
             return Ok(());
         }
-        if let Some(pause_ns) = self.watch_long_turn((machine, core), began_ns) {
+        if let Some(pause_ns) = self.watch_long_turn(machine, core, began_ns) {
             self.after(pause_ns, Event::Rest { machine, core, start, began_ns });
             return Ok(());
         }
@@ -201,7 +202,7 @@ impl World {
             {
                 self.check_close(machine, wire, has_late_users)?;
             }
-            self.execute_effect((machine, core), effect, took_ns);
+            self.execute_effect(machine, core, effect, took_ns);
         }
         if after.is_under_way && std::mem::take(&mut self.machines[machine].deaf_when_handing_over)
         {
@@ -223,7 +224,7 @@ impl World {
         Ok(())
     }
 
-    fn execute_effect(&mut self, (machine, core): (usize, u16), effect: Effect, took_ns: u64) {
+    fn execute_effect(&mut self, machine: usize, core: u16, effect: Effect, took_ns: u64) {
         let start = self.machines[machine].start;
         match effect {
             Effect::Send { conn, bytes } => {

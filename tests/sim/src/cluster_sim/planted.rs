@@ -449,6 +449,6 @@ pub(crate) fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     };
     let run = if OF_STANDBYS.contains(&fault) { super::standby::run } else { run };
     configured_for(fault, |features| {
-        try_plan_expecting((fault, expected_violation(fault)), seed, Plan { features, ..plan }, run)
+        try_plan_expecting(fault, expected_violation(fault), seed, Plan { features, ..plan }, run)
     })
 }

@@ -127,7 +127,8 @@ impl World {
     pub(crate) fn check_probe(
         &mut self,
         probe: Probe,
-        (number, sent_ns): (u64, u64),
+        number: u64,
+        sent_ns: u64,
         reply: &Reply,
     ) -> Result<bool, String> {
         match (probe, reply) {

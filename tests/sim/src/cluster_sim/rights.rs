@@ -218,7 +218,7 @@ impl World {
             {
                 think_ns = 0;
             }
-            match self.check_probe(probe, (n, step.sent_ns), last)? {
+            match self.check_probe(probe, n, step.sent_ns, last)? {
                 true => self.after(think_ns, Event::Step { client }),
                 false => self.drop_client(client),
             }

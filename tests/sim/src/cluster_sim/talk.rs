@@ -259,7 +259,7 @@ impl World {
             return false;
         }
         let core = self.any_core(machine);
-        let (conn, server_end) = self.new_end((machine, core));
+        let (conn, server_end) = self.new_end(machine, core);
         let wire = self.wires.join([End::Client(client), server_end]);
         self.machines[machine].set_wire(conn, wire);
         let (config, state) = (&self.machines[machine].config, &self.clients[client]);

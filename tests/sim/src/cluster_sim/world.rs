@@ -359,7 +359,7 @@ impl World {
         match event {
             Event::Turn { machine, core, start } => self.on_turn((machine, core), start, key)?,
             Event::Rest { machine, core, start, began_ns } => {
-                self.on_rest((machine, core), start, began_ns)?;
+                self.on_rest(machine, core, start, began_ns)?;
             }
             Event::Disk { machine, core, start, operation } => {
                 self.on_disk((machine, core), start, operation)?;
@@ -370,7 +370,7 @@ impl World {
                 }
             }
             Event::Dial { machine, core, start, attempt, address } => {
-                self.on_dial((machine, core), start, attempt, address);
+                self.on_dial(machine, core, start, attempt, address);
             }
             Event::DialFailed { machine, core, start, attempt } => {
                 self.on_dial_failed((machine, core), start, attempt);

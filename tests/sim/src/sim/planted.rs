@@ -96,6 +96,6 @@ pub(crate) fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
         _ => plan,
     };
     configured_for(fault, |features| {
-        try_plan_expecting((fault, expected_violation(fault)), seed, Plan { features, ..plan }, run)
+        try_plan_expecting(fault, expected_violation(fault), seed, Plan { features, ..plan }, run)
     })
 }

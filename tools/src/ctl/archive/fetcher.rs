@@ -56,7 +56,7 @@ impl Fetcher {
             plan.images.iter().flat_map(|image| image.parts.iter().enumerate()).collect();
         parts.sort_unstable();
         let names = parts.into_iter().map(|(_, name)| name.clone()).chain(plan.log_objects());
-        self.read_in_batches((space, budget_beside(plan, space)), "restoring", names, |objects| {
+        self.read_in_batches(space, budget_beside(plan, space), "restoring", names, |objects| {
             let bodies = objects.into_iter().map(|body| body.map(SharedBytes::from));
             let bodies = bodies.collect::<Result<Vec<_>, _>>()?;
             let apply =
@@ -76,7 +76,7 @@ impl Fetcher {
         on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
     ) -> Result<()> {
         let space = Space::default();
-        self.read_in_batches((&space, budget_beside(plan, &space)), activity, names, on_batch)
+        self.read_in_batches(&space, budget_beside(plan, &space), activity, names, on_batch)
     }
 
     /// Passes the verified bodies to `on_batch` in order, in batches that fit the memory limit of
@@ -88,14 +88,15 @@ impl Fetcher {
         names: impl Iterator<Item = String>,
         on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
     ) -> Result<()> {
-        self.read_in_batches((space, budget_of(space)), activity, names, on_batch)
+        self.read_in_batches(space, budget_of(space), activity, names, on_batch)
     }
 
     /// The concurrent requests share `budget` bytes. An object that exceeds its share is requested
     /// again among fewer, and at last alone.
     fn read_in_batches(
         &self,
-        (space, budget): (&Space, usize),
+        space: &Space,
+        budget: usize,
         activity: &'static str,
         mut names: impl Iterator<Item = String>,
         mut on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,

@@ -177,7 +177,7 @@ impl Scan {
         let began = Instant::now();
         for _ in (0..SCAN_BATCHES_MAX).take_while(|_| began.elapsed() < SCAN_TIME_MAX) {
             let Some((node, db, cursor)) = self.remaining.pop() else { return };
-            match nodes.peer(node).and_then(|peer| self.scan_batch(peer, (node, db), &cursor)) {
+            match nodes.peer(node).and_then(|peer| self.scan_batch(peer, node, db, &cursor)) {
                 Ok(next) => self.remaining.extend((next != "0").then_some((node, db, next))),
                 Err(error) if is_transient(&error) => {
                     return self.remaining.push((node, db, cursor));
@@ -215,12 +215,7 @@ impl Scan {
     }
 
     /// Returns the next cursor.
-    fn scan_batch(
-        &mut self,
-        peer: &mut Peer,
-        (node, db): (u64, u16),
-        cursor: &str,
-    ) -> Result<String> {
+    fn scan_batch(&mut self, peer: &mut Peer, node: u64, db: u16, cursor: &str) -> Result<String> {
         if cursor == "0" {
             let [command @ .., last] = SCAN_PROBE;
             require_visible(query_each(peer, db, &command, [last])?.remove(0).checked())?;

@@ -73,7 +73,7 @@ fn pack(
                 );
                 match &mut appender {
                     Some(appender) => packer
-                        .add_tiered_value(head, value, &hashers[0], (&settings.tiering, appender))
+                        .add_tiered_value(head, value, &hashers[0], &settings.tiering, appender)
                         .map_err(Error::msg)?,
                     None => packer.add_value(head, value, &hashers[0]),
                 }

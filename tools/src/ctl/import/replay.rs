@@ -323,7 +323,7 @@ impl Replay {
         let at_ms = self.to_unix_ms(args[form_at], args[time_at])?;
         let fields = fields.iter().copied().step_by(step);
         let time =
-            self.deadlines.defer_field_expiry((self.database, args[1]), fields, at_ms).to_string();
+            self.deadlines.defer_field_expiry(self.database, args[1], fields, at_ms).to_string();
         let mut args = args.to_vec();
         (args[form_at], args[time_at]) = (form, time.as_bytes());
         self.forward(&args)

@@ -405,7 +405,7 @@ pub(crate) fn queue_or_redirect(
     // The cluster has returned to a single leader since the command was sent.
     let leader =
         core.replication.leadership.leader(&core.context).unwrap_or(NodeId(core.context.node.node));
-    reject_forwarded(core, from, (header, args), Some(leader));
+    reject_forwarded(core, from, header, args, Some(leader));
 }
 
 /// Rejects a shard's queued commands that cannot run here. False if they must keep waiting.
@@ -429,7 +429,7 @@ pub(crate) fn reject_unservable(core: &mut Core, shard: u16) -> bool {
             QueuedWork::Forwarded { from, head: header, command }
                 if !(has_copy && header.is_replica_read()) =>
             {
-                reject_forwarded(core, from, (&header, command.as_args()), leader);
+                reject_forwarded(core, from, &header, command.as_args(), leader);
             }
             QueuedWork::Client(conn) => core.run_waiting_command(conn),
             other => core.waiting.park(shard, other),
@@ -441,7 +441,8 @@ pub(crate) fn reject_unservable(core: &mut Core, shard: u16) -> bool {
 fn reject_forwarded(
     core: &mut Core,
     from: u16,
-    (header, args): (&ForwardedHead, Args<'_>),
+    header: &ForwardedHead,
+    args: Args<'_>,
     leader: Option<NodeId>,
 ) {
     let (context, shard_count) = (&mut core.context, core.store.shards.count());

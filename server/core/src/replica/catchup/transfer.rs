@@ -49,7 +49,8 @@ impl Replication {
         &mut self,
         context: &mut Context,
         checkpoints: &Checkpoints,
-        (from, shard): (NodeId, ShardId),
+        from: NodeId,
+        shard: ShardId,
         kind: u8,
         body: &[u8],
     ) {
@@ -220,7 +221,8 @@ impl CatchUp {
         context: &Context,
         shard: ShardId,
         replica: &mut Replica,
-        (to, index): (NodeId, Index),
+        to: NodeId,
+        index: Index,
         envelope: Vec<u8>,
     ) {
         let now_ns = context.now.mono_ns;

@@ -51,7 +51,7 @@ impl Replication {
         lead.check_votes(now_ns);
         let next = Layout { revision: layout.revision + 1, ..layout };
         if lead.attempt.is_some() {
-            self.advance_attempt(context, store, &mut lead, (layout, count));
+            self.advance_attempt(context, store, &mut lead, layout, count);
         } else if let Some(reason) = &lead.abort_reason {
             if self.change_layout(store, Layout { split: Split::None, ..next }) {
                 self.membership.record_split_failure(reason.clone());
@@ -79,7 +79,8 @@ impl Replication {
         context: &Context,
         store: &mut Store,
         lead: &mut Lead,
-        (layout, count): (Layout, u16),
+        layout: Layout,
+        count: u16,
     ) {
         let Some(attempt) = lead.attempt.as_mut().filter(|it| !it.is_logged) else { return };
         let has_answered = |node: &&NodeId| match attempt.has_proposal {

@@ -105,7 +105,7 @@ impl Replication {
         };
         self.prepare_split(context, archiving, layout.revision, count);
         for (from, revision, step) in std::mem::take(&mut self.split.node.inbox) {
-            self.on_split_step(context, (from, revision), step, count.map(|_| layout.revision));
+            self.on_split_step(context, from, revision, step, count.map(|_| layout.revision));
         }
         self.lead_split(context, store, layout);
         let history = &self.split.node.history;
@@ -209,7 +209,8 @@ impl Replication {
     fn on_split_step(
         &mut self,
         context: &mut Context,
-        (from, revision): (NodeId, u64),
+        from: NodeId,
+        revision: u64,
         step: PeerStep,
         asked: Option<u64>,
     ) {

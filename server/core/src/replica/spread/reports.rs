@@ -112,15 +112,16 @@ impl Replication {
     pub(crate) fn on_spread_message(
         &mut self,
         context: &mut Context,
-        (from, shard): (NodeId, ShardId),
+        from: NodeId,
+        shard: ShardId,
         kind: u8,
         body: &[u8],
     ) {
         let decoded = match kind {
             TARGET_PLACEMENT => Goal::decode(shard.0, body).map(|goal| self.on_goal(context, goal)),
-            FOLLOWER_READY => body
-                .first()
-                .map(|flag| self.on_readiness_message(context, (from, shard), *flag != 0)),
+            FOLLOWER_READY => {
+                body.first().map(|flag| self.on_readiness_message(context, from, shard, *flag != 0))
+            }
             CUT => CutMessage::decode(body).map(|message| {
                 context.send_spread_update(context.id, SpreadMessage::Cut(from, message))
             }),

@@ -149,7 +149,8 @@ impl Replication {
     pub(super) fn on_readiness_message(
         &mut self,
         context: &Context,
-        (from, shard): (NodeId, ShardId),
+        from: NodeId,
+        shard: ShardId,
         is_response: bool,
     ) {
         let Some(replica) = self.replicas.get(shard.0) else { return };

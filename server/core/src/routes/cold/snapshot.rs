@@ -109,7 +109,8 @@ pub(super) fn finish(
     }
     context.complete_command(
         started,
-        (head.spec, args),
+        head.spec,
+        args,
         out.len(),
         LoggedClient::Remote { core: from, conn: head.conn },
     );

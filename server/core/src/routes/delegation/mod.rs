@@ -54,7 +54,8 @@ pub(crate) enum Way {
 pub(crate) fn choose_way(
     core: &mut Core,
     connection: &Connection,
-    (spec, args): (&CommandSpec, Args<'_>),
+    spec: &CommandSpec,
+    args: Args<'_>,
     needed: &[u16],
 ) -> Option<Way> {
     let earlier = if may_write(connection, spec) { core.earlier_writes(connection) } else { &[] };
@@ -203,12 +204,7 @@ fn try_execute(core: &mut Core, delegation: &Delegation, held: &[u16]) -> Delega
         Ok(()) => {
             if let Some(started) = started {
                 let client = LoggedClient::Remote { core: delegation.origin, conn: head.conn };
-                core.context.complete_command(
-                    started,
-                    (head.spec, args),
-                    job.replies.len(),
-                    client,
-                );
+                core.context.complete_command(started, head.spec, args, job.replies.len(), client);
             }
             commit_and_reply(core, delegation, &mut job);
             let publications = std::mem::take(&mut job.publications);

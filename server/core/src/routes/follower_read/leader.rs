@@ -18,7 +18,8 @@ pub(super) fn on_query(
     points: &mut ReadPoints,
     context: &mut Context,
     epoch: LeaderEpoch,
-    (node, asked_ns): (NodeId, u64),
+    node: NodeId,
+    asked_ns: u64,
 ) {
     if let Entry::Vacant(entry) = points.collections.entry(node) {
         let indexes = Some(vec![Index(0); context.shard_count()]);

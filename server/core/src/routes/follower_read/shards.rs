@@ -27,7 +27,7 @@ pub(crate) fn on_message(core: &mut Core, step: ReadPointMessage) {
         ReadPointMessage::Want => points.exchange.is_wanted = true,
         ReadPointMessage::Abandon => points.exchange.abandon(context),
         ReadPointMessage::Query { node, asked_ns } => {
-            leader::on_query(points, context, replication.leadership.epoch(), (node, asked_ns))
+            leader::on_query(points, context, replication.leadership.epoch(), node, asked_ns)
         }
         ReadPointMessage::Collect { node, epoch } => {
             leader::on_collect(context, replication, node, epoch)

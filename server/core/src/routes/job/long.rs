@@ -107,7 +107,7 @@ impl Core {
         if let Err(obstacle) = check(self, Operation::Job(&long_job, Some(&connection))) {
             self.undo_long_job(&mut long_job);
             self.waiting.leave(&mut connection);
-            self.turn_away(&mut connection, (long_job.spec, long_job.command.as_args()), obstacle);
+            self.turn_away(&mut connection, long_job.spec, long_job.command.as_args(), obstacle);
             return self.reschedule_connection(connection);
         }
         long_job.job.is_long = true;

@@ -132,7 +132,7 @@ impl Core {
         let (needed, can_resume) = match result {
             Ok(()) => {
                 if self.trips.is_running() {
-                    self.update_shard_hint(connection, &job, (spec, args));
+                    self.update_shard_hint(connection, &job, spec, args);
                 }
                 return self.commit_job(connection, job);
             }
@@ -192,7 +192,8 @@ impl Core {
         &mut self,
         connection: &Connection,
         job: &Job,
-        (spec, args): (&CommandSpec, Args<'_>),
+        spec: &CommandSpec,
+        args: Args<'_>,
     ) {
         let mut declared = self.declared_shards(connection, spec, args);
         self.add_earlier_writes(connection, spec, &mut declared);

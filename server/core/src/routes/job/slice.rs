@@ -231,7 +231,7 @@ impl<'a> JobSlice<'a> {
                 self.run_script(spec, args)?;
                 let bytes = self.job.replies.len().saturating_sub(start);
                 let client = self.client.logged();
-                self.core.context.complete_command(started, (spec, args), bytes, client);
+                self.core.context.complete_command(started, spec, args, bytes, client);
             }
             Run::Server(Function | Script) if spec.has(ALLOW_BUSY) => {}
             Run::Engine(_)

@@ -232,7 +232,7 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
             let args = scatter.args.get(step.arg_range.0, step.arg_range.1);
             let timing = step.timed.map(|sample| Timing { began_ns, is_sample: sample });
             let client = connection.as_deref().map_or(LoggedClient::Gone, LoggedClient::Local);
-            core.context.record_outcome(timing, (step.spec, args), bytes, client);
+            core.context.record_outcome(timing, step.spec, args, bytes, client);
         }
         let Some(mut connection) = connection else { continue };
         connection.replies.answer(batch.ticket, Hold::Open, &out);

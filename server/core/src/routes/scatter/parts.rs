@@ -223,7 +223,7 @@ impl Core {
                     let whole = scatter.args.get(part.args_ref.0, part.args_ref.1);
                     let (merge, reply) = (Merge::for_splittable(spec, whole), &out[start..]);
                     let has_changed = logged_before != Some(self.pin_effects(part));
-                    self.log_part_outcome((label, part), merge, has_changed, reply);
+                    self.log_part_outcome(label, part, merge, has_changed, reply);
                 }
                 if let Some(from_ns) = from_ns {
                     let elapsed_ns = self.context.host.monotonic_ns().saturating_sub(from_ns);

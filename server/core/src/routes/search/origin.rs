@@ -301,12 +301,7 @@ pub(super) fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>)
         _ if matches!(result, Err(Failure::Retry)) => {}
         Some(args) => {
             let started = context.started_at(spec, began_ns);
-            context.complete_command(
-                started,
-                (spec, args),
-                bytes,
-                LoggedClient::Local(&connection),
-            );
+            context.complete_command(started, spec, args, bytes, LoggedClient::Local(&connection));
         }
         None => context.count_command(spec),
     }

@@ -124,7 +124,7 @@ fn apply_through(core: &mut Core, gather: &mut Gather, shard: u16, target: Index
     store.open_loan(Loan::from_message(vec![gather.collected.swap_remove(index)]));
     let mut is_reached = false;
     replication.with_replica(shard, |this, replica| {
-        this.replicas.apply_committed(context, store, (ShardId(shard), target), replica);
+        this.replicas.apply_committed(context, store, ShardId(shard), target, replica);
         is_reached = replica.applied >= target;
     });
     replication.replicas.add_position_to(shard, alignment);

@@ -64,7 +64,7 @@ impl Core {
                 if has_inline_writes(self, connection) {
                     needed = self.store.all_shards();
                 }
-                for (_, shards) in pipelined_operations(self, connection, (&ahead, input), 0) {
+                for (_, shards) in pipelined_operations(self, connection, &ahead, input, 0) {
                     shards.iter().for_each(|shard| add_shard(&mut needed, *shard));
                     if needed.len() == self.context.shard_count() {
                         break;

@@ -182,7 +182,7 @@ impl Core {
             && let Err(obstacle) = check(self, Operation::Woken(&connection, spec, &args))
             && let Some(command) = self.cancel_wait(&mut connection)
         {
-            self.turn_away(&mut connection, (spec, command.as_args()), obstacle);
+            self.turn_away(&mut connection, spec, command.as_args(), obstacle);
             self.reschedule_connection(connection);
             return false;
         }

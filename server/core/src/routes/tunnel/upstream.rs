@@ -78,7 +78,7 @@ impl Tunnels {
             return self.limit_doubt(context, waiting, connection);
         }
         let is_in_doubt = replication.leadership.is_in_doubt(leader);
-        self.check_leader_timeout(context, waiting, connection, (leader, is_in_doubt));
+        self.check_leader_timeout(context, waiting, connection, leader, is_in_doubt);
         let Some(tunnel) = &mut connection.tunnel else { return };
         let now_ns = context.now.mono_ns;
         match tunnel.upstream {
@@ -112,7 +112,7 @@ impl Tunnels {
             Upstream::Open { conn, .. }
                 if !context.lifecycle.is_draining() || tunnel.queue.is_under_way() =>
             {
-                if self.prepare_commands((context, replication), connection.id, tunnel) {
+                if self.prepare_commands(context, replication, connection.id, tunnel) {
                     send_upstream(context, tunnel, conn, true);
                 }
             }
@@ -126,7 +126,8 @@ impl Tunnels {
         context: &mut Context,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
-        (leader, is_in_doubt): (Option<NodeId>, bool),
+        leader: Option<NodeId>,
+        is_in_doubt: bool,
     ) {
         let now_ns = context.now.mono_ns;
         let Some(tunnel) = &mut connection.tunnel else { return };

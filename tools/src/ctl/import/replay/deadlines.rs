@@ -66,7 +66,8 @@ impl Deadlines {
     /// Returns the deadline for the target.
     pub(crate) fn defer_field_expiry<'a>(
         &mut self,
-        (database, key): (usize, &[u8]),
+        database: usize,
+        key: &[u8],
         fields: impl Iterator<Item = &'a [u8]>,
         at_ms: i64,
     ) -> i64 {

@@ -191,7 +191,7 @@ impl JobClient<'_> {
             }
             _ => core.pubsub.publish_in_transaction(spec, args, reply),
         }
-        core.context.complete_command(started, (spec, args), out.len() - start, self.logged());
+        core.context.complete_command(started, spec, args, out.len() - start, self.logged());
         Ok(())
     }
 }
