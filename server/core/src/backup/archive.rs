@@ -74,12 +74,8 @@ fn schedule(core: &mut Core) {
     match leader_epoch {
         Some(epoch @ LeaderEpoch::SPREAD) => {
             if is_for_step {
-                archiving.poll = Some(Poll {
-                    period: epoch,
-                    is_for_step,
-                    is_for_cut: false,
-                    answers: Vec::new(),
-                });
+                archiving.poll =
+                    Some(Poll { epoch, is_for_step, is_for_cut: false, answers: Vec::new() });
                 broadcast(core, &ArchiveMessage::Poll);
             }
             if is_for_cut {
@@ -87,8 +83,7 @@ fn schedule(core: &mut Core) {
             }
         }
         Some(epoch) if is_for_step || is_for_cut => {
-            archiving.poll =
-                Some(Poll { period: epoch, is_for_step, is_for_cut, answers: Vec::new() });
+            archiving.poll = Some(Poll { epoch, is_for_step, is_for_cut, answers: Vec::new() });
             broadcast(core, &ArchiveMessage::Poll);
         }
         Some(_) => {}
@@ -266,7 +261,7 @@ fn poll_response(core: &Core) -> Option<Polled> {
     })
 }
 
-fn finish_poll(core: &mut Core, Poll { period: epoch, is_for_step, is_for_cut, answers }: Poll) {
+fn finish_poll(core: &mut Core, Poll { epoch, is_for_step, is_for_cut, answers }: Poll) {
     let archiving = &mut core.checkpoints.archiving;
     let answers = answers.into_iter().collect::<Option<Vec<Polled>>>();
     let Some(mut answers) = answers.filter(|_| epoch == core.replication.leadership.epoch()) else {

@@ -107,7 +107,7 @@ pub struct Archiving {
 
 /// A request to all cores, before a step or a cut.
 pub struct Poll {
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     pub is_for_step: bool,
     pub is_for_cut: bool,
     pub answers: Vec<Option<Polled>>,

@@ -150,9 +150,9 @@ impl Checkpoints {
                         give_up_retired(context, log, it.path, &fault);
                     }
                 }
-                NeededFile::Segment(it) => give_up_segment(context, log, it.number, &fault),
+                NeededFile::Segment(it) => mark_segment_damaged(context, log, it.number, &fault),
                 NeededFile::Checkpoint(shard, index) => {
-                    self.give_up_checkpoint(context, shard, index, &fault)
+                    self.mark_checkpoint_damaged(context, shard, index, &fault)
                 }
             }
         }
@@ -171,9 +171,9 @@ impl Checkpoints {
                     .as_ref()
                     .is_some_and(|it| (it.shard(), it.index()) == (shard.0, index));
                 match context.host.file_stamp(&checkpoint_path(context, shard, index)) {
-                    Ok(None) => self.give_up_checkpoint(context, shard, index, MISSING),
+                    Ok(None) => self.mark_checkpoint_damaged(context, shard, index, MISSING),
                     Ok(Some(stamp)) if known.is_some_and(|it| it != stamp) && !is_replaced => {
-                        self.give_up_checkpoint(context, shard, index, "it was changed");
+                        self.mark_checkpoint_damaged(context, shard, index, "it was changed");
                     }
                     found => {
                         stamps
@@ -187,7 +187,13 @@ impl Checkpoints {
         needed
     }
 
-    fn give_up_checkpoint(&mut self, context: &Context, shard: ShardId, index: Index, fault: &str) {
+    fn mark_checkpoint_damaged(
+        &mut self,
+        context: &Context,
+        shard: ShardId,
+        index: Index,
+        fault: &str,
+    ) {
         let files = self.files.get(usize::from(shard.0)).filter(|_| index >= self.first_index);
         if files.is_some_and(|files| files.trusted().any(|it| it == index)) {
             report(context, checkpoint_path(context, shard, index), fault);
@@ -225,11 +231,13 @@ fn check_segments(context: &Context, log: &mut LogWriter) -> Vec<NeededFile> {
         let (number, path) = (held.number, segment_path(&log_folder(context), held.number));
         let is_detached = log.is_gone() && log.current_segment() == Some(number);
         match context.host.file_stamp(&path) {
-            Ok(None) => give_up_segment(context, log, number, MISSING),
+            Ok(None) => mark_segment_damaged(context, log, number, MISSING),
             Ok(Some(stamp)) if stamp.size_bytes != held.size_bytes => {
-                give_up_segment(context, log, number, RESIZED);
+                mark_segment_damaged(context, log, number, RESIZED);
             }
-            Ok(Some(_)) if is_detached => give_up_segment(context, log, number, "it was replaced"),
+            Ok(Some(_)) if is_detached => {
+                mark_segment_damaged(context, log, number, "it was replaced")
+            }
             Ok(Some(_)) | Err(_) => {
                 let segment = NeededSegment { path, identity, number, end: held.end };
                 needed.push(NeededFile::Segment(segment));
@@ -239,7 +247,7 @@ fn check_segments(context: &Context, log: &mut LogWriter) -> Vec<NeededFile> {
     needed
 }
 
-fn give_up_segment(context: &Context, log: &mut LogWriter, number: u64, fault: &str) {
+fn mark_segment_damaged(context: &Context, log: &mut LogWriter, number: u64, fault: &str) {
     if log.note_damaged(number) {
         report(context, segment_path(&log_folder(context), number), fault);
     }

@@ -13,7 +13,7 @@ use super::waiting::Waiting;
 pub struct SplitCommand {
     pub spec: &'static CommandSpec,
     /// The leader epoch in which the command began.
-    pub period: u32,
+    pub epoch: u32,
     command: OwnedArgs,
     /// The first argument that has not run.
     next_arg: usize,
@@ -31,14 +31,14 @@ impl Connection {
             return args;
         }
         let (command, next_arg) = (OwnedArgs::copy_of(args), 1 + names_max);
-        self.pieces = Some(Box::new(SplitCommand { spec, period: epoch, command, next_arg }));
+        self.pieces = Some(Box::new(SplitCommand { spec, epoch, command, next_arg }));
         args.head(next_arg)
     }
 
     /// Schedules another run of an unfinished command without arguments, such as UNSUBSCRIBE.
     pub(crate) fn repeat_piece(&mut self, spec: &'static CommandSpec, epoch: u32, args: Args<'_>) {
         let command = OwnedArgs::copy_of(args);
-        self.pieces = Some(Box::new(SplitCommand { spec, period: epoch, command, next_arg: 1 }));
+        self.pieces = Some(Box::new(SplitCommand { spec, epoch, command, next_arg: 1 }));
     }
 
     /// Whether a piece can run.

@@ -183,8 +183,8 @@ fn end_leadership(core: &mut Core, shard: u16) {
                 }
                 context.outbox.send(to, Message::Answers(errors));
             }
-            Waiter::Gathering { core: to, id } => {
-                context.send_spread_update(to, SpreadMessage::InDoubt { gathering: id })
+            Waiter::Trip { core: to, id } => {
+                context.send_spread_update(to, SpreadMessage::InDoubt { trip: id })
             }
             // Local connections are handled below. `Parts` occurs only with a single leader.
             Waiter::Connection(_) | Waiter::Parts { .. } => {}
@@ -254,8 +254,8 @@ pub(super) fn on_message(core: &mut Core, update: SpreadMessage) {
         SpreadMessage::Cut(from, message) => cuts::on_message(core, from, message),
         SpreadMessage::Allowances(bytes) => core.memory.account.set_allowances(&bytes),
         SpreadMessage::MessagesLost => disconnect_on_message_loss(core),
-        SpreadMessage::InDoubt { gathering } => {
-            let waiting = core.trips.unreleased.remove(&gathering).into_iter();
+        SpreadMessage::InDoubt { trip } => {
+            let waiting = core.trips.unreleased.remove(&trip).into_iter();
             waiting.flat_map(|it| it.held_replies).for_each(|(conn, _)| core.close_in_doubt(conn));
         }
     }

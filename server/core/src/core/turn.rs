@@ -432,8 +432,8 @@ impl Core {
             Message::Claim { claim, shards } => self.on_claim(claim, &shards),
             Message::Grant { id, grant } => self.on_grant(id, grant),
             Message::Gather(gather) => self.on_shards_collected(gather),
-            Message::ShardsReturned { shards, origin, gathering, transaction } => {
-                self.on_returned(Loan::from_message(shards), origin, gathering, transaction)
+            Message::ShardsReturned { shards, origin, trip, transaction } => {
+                self.on_returned(Loan::from_message(shards), origin, trip, transaction)
             }
             Message::GroupMessages(messages) => self.on_group_messages(&messages),
             Message::ShardLoaded { loaded_ns } => replication.floors.on_load(loaded_ns),
@@ -455,7 +455,7 @@ impl Core {
             Message::Silent { node, silence } => self.on_follower_silent(node, silence),
             Message::Quiet { from, quiet } => replication.handover.on_quiet(context, from, quiet),
             Message::Reports(reports) => replication.on_commit_reports(context, store, &reports),
-            Message::Released { gathering } => self.trips.on_released(context, clients, gathering),
+            Message::Released { trip } => self.trips.on_released(context, clients, trip),
             Message::Lend(loan) => self.on_lent_to_waiter(*loan),
             Message::Forget { db, keys, waiter } => {
                 waiting.unregister_waiter(store, db, &keys, waiter)

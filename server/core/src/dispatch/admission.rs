@@ -461,7 +461,7 @@ impl Core {
     pub(super) fn run_piece(&mut self, connection: &mut Connection) {
         let epoch = self.replication.leadership.epoch().0;
         // Disconnect if the earlier pieces ran in a different leader epoch.
-        connection.closing |= connection.pieces.as_ref().is_some_and(|it| it.period != epoch);
+        connection.closing |= connection.pieces.as_ref().is_some_and(|it| it.epoch != epoch);
         if connection.has_piece()
             && !self.replication.are_commands_paused()
             && let Some((spec, piece)) = connection.take_piece(self.context.names_per_turn())

@@ -80,9 +80,7 @@ impl Core {
     /// Passes a coordinator message to `Replication`, and applies its effects on clients.
     pub(crate) fn on_coordinator_message(&mut self, message: CoordinatorMessage) {
         let ends_epoch = match message {
-            CoordinatorMessage::Ended { period: epoch } => {
-                self.replication.leadership.is_in_epoch(epoch)
-            }
+            CoordinatorMessage::Ended { epoch } => self.replication.leadership.is_in_epoch(epoch),
             _ => false,
         };
         let is_transfer =

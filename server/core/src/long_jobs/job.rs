@@ -109,7 +109,7 @@ pub struct LongJob {
     pub command: OwnedArgs,
     pub job: Box<Job>,
     pub hand: ShardHold,
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     pub was_leader: bool,
     pub began_ns: u64,
     pub ran_ns: u64,

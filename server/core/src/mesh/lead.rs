@@ -31,7 +31,7 @@ impl LeaderEpoch {
 #[derive(Clone, Debug)]
 pub struct CoreStatus {
     pub from: u16,
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     /// Set if the core leads all its groups and their entries are committed.
     pub ready: Option<ReadyReport>,
     /// Until when it holds the leases of all its groups, in this epoch.
@@ -79,20 +79,20 @@ pub enum CoordinatorMessage {
     },
     /// Enter this epoch, if the logs still match report `number`. Clients keep waiting.
     Begin {
-        period: LeaderEpoch,
+        epoch: LeaderEpoch,
         number: u64,
     },
     /// All cores have entered the epoch: start serving.
     Open {
-        period: LeaderEpoch,
+        epoch: LeaderEpoch,
     },
     /// A core has left this epoch, so all must.
     Ended {
-        period: LeaderEpoch,
+        epoch: LeaderEpoch,
     },
     /// All cores hold all leases until then.
     Leased {
-        period: LeaderEpoch,
+        epoch: LeaderEpoch,
         until_ns: u64,
     },
     Lead(Lead),

@@ -72,11 +72,11 @@ pub enum Message {
     },
     /// A follower's trip, on its way to the owner of a lagging shard or back.
     Gather(Box<trip::Gather>),
-    /// Returns borrowed shards. If `gathering` is set, its origin gets `Released` later.
+    /// Returns borrowed shards. If `trip` is set, its origin gets `Released` later.
     ShardsReturned {
         shards: Vec<Box<Shard>>,
         origin: u16,
-        gathering: Option<u64>,
+        trip: Option<u64>,
         /// The transaction that the participating shards' open entries belong to.
         transaction: Option<Arc<Transaction>>,
     },
@@ -128,7 +128,7 @@ pub enum Message {
     Reports(Vec<CommitReport>),
     /// The trip's writes to the sender's shards are released.
     Released {
-        gathering: u64,
+        trip: u64,
     },
     /// Lends a shard in which a key is ready for one of the receiver's blocked clients.
     Lend(Box<Wakeup>),

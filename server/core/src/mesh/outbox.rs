@@ -266,7 +266,7 @@ mod tests {
             no_touch: false,
             is_tracked: false,
             reads_replica: false,
-            period: Default::default(),
+            epoch: Default::default(),
             words: (0, 0),
         };
         outbox.add_command(to, head, OwnedArgs::from_words([&b"get"[..], b"k"]).as_args(), 0);
@@ -277,7 +277,7 @@ mod tests {
         match message {
             Message::Parcel(messages) => messages.iter().flat_map(numbers).collect(),
             Message::Run(batch) => batch.heads.iter().map(|head| head.ticket).collect(),
-            Message::Released { gathering } => vec![*gathering],
+            Message::Released { trip } => vec![*trip],
             _ => unreachable!(),
         }
     }
@@ -291,7 +291,7 @@ mod tests {
                 let to = (1 + rng.next_u64() % (cores - 1)) as u16;
                 match rng.next_u64() % 2 {
                     0 => forward(&mut outbox, to, number),
-                    _ => outbox.send(to, Message::Released { gathering: number }),
+                    _ => outbox.send(to, Message::Released { trip: number }),
                 }
             }
             outbox.flush::<()>(&mut outputs);

@@ -102,7 +102,7 @@ pub enum SpreadMessage {
     MessagesLost,
     /// The writes of an operation that borrowed a shard may never commit.
     InDoubt {
-        gathering: u64,
+        trip: u64,
     },
 }
 

@@ -163,8 +163,8 @@ impl Store {
                 Waiter::Parts { core, replies } => {
                     context.outbox.send(core, Message::PartReplies(replies))
                 }
-                Waiter::Gathering { core, id } => {
-                    context.outbox.send(core, Message::Released { gathering: id })
+                Waiter::Trip { core, id } => {
+                    context.outbox.send(core, Message::Released { trip: id })
                 }
             }
         }

@@ -23,7 +23,7 @@ pub enum Waiter {
     /// Answers for connections of another core.
     Answers { core: u16, answers: Box<Answers> },
     /// A trip of another core that used a shard of this core.
-    Gathering { core: u16, id: u64 },
+    Trip { core: u16, id: u64 },
     /// Replies for the core that sent a scatter (multi-key commands split by key).
     Parts { core: u16, replies: PartReplies },
 }
@@ -221,8 +221,7 @@ impl Gate {
                 .answers
                 .extract_if(.., |((_, answer_shard), _)| *answer_shard == shard && !is_kept);
             in_doubt.extend(answers.map(|((core, _), answers)| Waiter::Answers { core, answers }));
-            in_doubt
-                .extend(batch.waiters.extract_if(.., |it| matches!(it, Waiter::Gathering { .. })));
+            in_doubt.extend(batch.waiters.extract_if(.., |it| matches!(it, Waiter::Trip { .. })));
         }
         in_doubt
     }

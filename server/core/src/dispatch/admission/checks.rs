@@ -104,7 +104,7 @@ fn has_leadership(core: &Core, operation: Operation<'_>) -> bool {
 
 /// Whether this node has led a delegation's shard since it was sent.
 pub(crate) fn can_serve(core: &Core, head: &ForwardedHead) -> bool {
-    head.period == core.replication.leadership.epoch()
+    head.epoch == core.replication.leadership.epoch()
         && !core.replication.must_refuse(&core.context, head)
 }
 

@@ -38,7 +38,7 @@ pub struct ForwardedHead {
     /// READONLY.
     pub reads_replica: bool,
     /// The sender's leader epoch.
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     /// Locates its arguments in the batch: the command's number, and the argument count.
     pub words: (u32, u32),
 }
@@ -106,6 +106,6 @@ impl ForwardedHead {
     /// Whether it is a read from a replica port, with per-shard leaders.
     #[inline]
     pub(crate) fn is_replica_read(&self) -> bool {
-        self.reads_replica && self.period == LeaderEpoch::SPREAD && self.spec.is_read()
+        self.reads_replica && self.epoch == LeaderEpoch::SPREAD && self.spec.is_read()
     }
 }

@@ -60,7 +60,7 @@ pub struct Gather {
     pub wanted: Vec<u16>,
     pub collected: Vec<Box<Shard>>,
     /// The leader epoch in which the trip started.
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     /// Aborted: the collected shards are returned, and the trip is retried.
     pub is_turned_back: bool,
     /// Leaders are spread, and a wanted shard is not served here.
@@ -76,13 +76,13 @@ pub struct Gather {
 }
 
 impl Gather {
-    pub fn new(origin: u16, id: u64, wanted: Vec<u16>, period: LeaderEpoch) -> Box<Gather> {
+    pub fn new(origin: u16, id: u64, wanted: Vec<u16>, epoch: LeaderEpoch) -> Box<Gather> {
         Box::new(Gather {
             origin,
             id,
             wanted,
             collected: Vec::new(),
-            period,
+            epoch,
             is_turned_back: false,
             has_skipped: false,
             accepts_copies: false,
@@ -125,5 +125,5 @@ pub struct Wakeup {
     pub(crate) key: Box<[u8]>,
     pub(crate) waiter: Waiter,
     /// The leader epoch in which the shard was lent.
-    pub(crate) period: LeaderEpoch,
+    pub(crate) epoch: LeaderEpoch,
 }

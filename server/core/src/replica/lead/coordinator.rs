@@ -39,7 +39,7 @@ impl Replication {
         let coordinator = &self.leadership.coordinator;
         let ready = !epoch.is_primary()
             && coordinator.all_cores(|status| {
-                !status.period.is_primary()
+                !status.epoch.is_primary()
                     && status.ready.is_some()
                     && now_ns < status.leased_until_ns
             });
@@ -104,7 +104,7 @@ impl Replication {
 
     fn begin_epoch_on_all_cores(&mut self, context: &mut Context, store: &mut Store) {
         let epochs =
-            self.leadership.coordinator.statuses.iter().flatten().map(|status| status.period);
+            self.leadership.coordinator.statuses.iter().flatten().map(|status| status.epoch);
         let epoch = epochs.max().unwrap_or_default().next();
         self.expect_subscribers(context, epoch);
         self.leadership.coordinator.opening_epoch = Some(epoch);
@@ -116,7 +116,7 @@ impl Replication {
                 context,
                 store,
                 core,
-                CoordinatorMessage::Begin { period: epoch, number: ready.number },
+                CoordinatorMessage::Begin { epoch, number: ready.number },
             );
         }
     }
@@ -153,10 +153,10 @@ impl Leadership {
             self.coordinator.opening_epoch = None;
             return true;
         }
-        let all_entered = self.coordinator.all_cores(|status| status.period == epoch);
+        let all_entered = self.coordinator.all_cores(|status| status.epoch == epoch);
         if all_entered {
             self.coordinator.opening_epoch = None;
-            context.notify_other_cores(&CoordinatorMessage::Open { period: epoch });
+            context.notify_other_cores(&CoordinatorMessage::Open { epoch });
             self.on_epoch_opened(context, epoch);
         }
         all_entered
@@ -176,7 +176,7 @@ impl Leadership {
         if until_ns > coordinator.announced_lease_ns.saturating_add(context.config.group_tick_ns())
         {
             coordinator.announced_lease_ns = until_ns;
-            context.notify_other_cores(&CoordinatorMessage::Leased { period: epoch, until_ns });
+            context.notify_other_cores(&CoordinatorMessage::Leased { epoch, until_ns });
         }
     }
 
@@ -187,7 +187,7 @@ impl Leadership {
         context: &mut Context,
     ) {
         let leader_view = Lead {
-            is_apart: self.coordinator.all_cores(|status| !status.period.is_primary()),
+            is_apart: self.coordinator.all_cores(|status| !status.epoch.is_primary()),
             is_handing_over: handover.is_under_way(),
             ..replicas.first_shard_leader()
         };

@@ -75,7 +75,7 @@ impl Coordinator {
     /// The earliest lease expiry of the other cores in this epoch.
     pub(crate) fn others_leased_until_ns(&self, epoch: LeaderEpoch) -> u64 {
         let lease_of = |status: &Option<CoreStatus>| match status {
-            Some(status) if status.period == epoch => status.leased_until_ns,
+            Some(status) if status.epoch == epoch => status.leased_until_ns,
             _ => 0,
         };
         self.statuses.iter().skip(1).map(lease_of).min().unwrap_or(u64::MAX)

@@ -139,7 +139,7 @@ impl Replication {
             }
             Mode::Single => {
                 let is_same_epoch =
-                    head.period == self.leadership.epoch && self.leadership.epoch.is_primary();
+                    head.epoch == self.leadership.epoch && self.leadership.epoch.is_primary();
                 let is_replica_read =
                     head.reads_replica && head.spec.has(READONLY) && !head.spec.has(WRITE);
                 !is_same_epoch && !is_replica_read && !Fault::FollowerAnswers.is_injected()

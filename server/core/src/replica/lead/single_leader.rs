@@ -42,18 +42,14 @@ impl Replication {
             CoordinatorMessage::Settle { number, cuts: abort_from } => {
                 self.resolve_open_transactions(context, store, number, &abort_from)
             }
-            CoordinatorMessage::Begin { period: epoch, number } => {
+            CoordinatorMessage::Begin { epoch, number } => {
                 self.begin_epoch(context, store, epoch, number)
             }
-            CoordinatorMessage::Open { period: epoch } => {
-                self.leadership.on_epoch_opened(context, epoch)
-            }
-            CoordinatorMessage::Ended { period: epoch } => {
+            CoordinatorMessage::Open { epoch } => self.leadership.on_epoch_opened(context, epoch),
+            CoordinatorMessage::Ended { epoch } => {
                 self.leadership.last_ended_epoch = self.leadership.last_ended_epoch.max(epoch)
             }
-            CoordinatorMessage::Leased { period: epoch, until_ns }
-                if epoch == self.leadership.epoch =>
-            {
+            CoordinatorMessage::Leased { epoch, until_ns } if epoch == self.leadership.epoch => {
                 self.leadership.others_leased_until_ns = until_ns;
             }
             CoordinatorMessage::Leased { .. } => {}
@@ -107,7 +103,7 @@ impl Replication {
             logs: self.replicas.takeover_logs(store),
         });
         let status =
-            CoreStatus { from: context.id, period: self.leadership.epoch, ready, leased_until_ns };
+            CoreStatus { from: context.id, epoch: self.leadership.epoch, ready, leased_until_ns };
         match context.is_coordinator() {
             true => self.leadership.on_core_status(status),
             false => context.outbox.send(COORDINATOR, Message::CoreStatus(Box::new(status))),
@@ -220,7 +216,7 @@ impl Replication {
             && !self.raise_groups(context);
         if !can_begin {
             self.leadership.epoch = epoch.next();
-            context.notify_other_cores(&CoordinatorMessage::Ended { period: epoch });
+            context.notify_other_cores(&CoordinatorMessage::Ended { epoch });
             self.report_core_status(context, store);
             return;
         }
@@ -251,7 +247,7 @@ impl Replication {
         self.leadership.is_epoch_open = false;
         self.leadership.must_resign = false;
         if notify_cores {
-            context.notify_other_cores(&CoordinatorMessage::Ended { period: epoch });
+            context.notify_other_cores(&CoordinatorMessage::Ended { epoch });
         }
         self.handover.has_drained()
             && !self.replicas.iter().any(|(shard, _)| store.has_unreleased_changes(ShardId(shard)))

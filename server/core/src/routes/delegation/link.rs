@@ -22,22 +22,22 @@ pub(super) fn send(core: &mut Core, delegation: Box<Delegation>) {
 
 /// Sends an operation back to its client's core, because its shards could not be linked.
 pub(crate) fn decline(context: &mut Context, LinkRequest { delegation, release_id }: LinkRequest) {
-    context.outbox.send(delegation.origin, Message::Released { gathering: release_id });
+    context.outbox.send(delegation.origin, Message::Released { trip: release_id });
     super::decline(context, delegation);
 }
 
 impl Core {
     /// Runs the operation at its owner, directly after the round that linked the entry at `index`.
     pub(crate) fn on_linked(&mut self, request: LinkRequest, Index(index): Index) {
-        if request.delegation.head.period != self.replication.leadership.epoch() {
+        if request.delegation.head.epoch != self.replication.leadership.epoch() {
             return decline(&mut self.context, request);
         }
         let LinkRequest { mut delegation, release_id: id } = request;
         let (origin, shard) = (delegation.origin, delegation.head.shard);
         let is_open = self.store.transactions.is_open(shard);
-        let waiter = Waiter::Gathering { core: origin, id };
+        let waiter = Waiter::Trip { core: origin, id };
         if self.store.gate.wait(waiter, &[(shard, index)], is_open).is_err() {
-            self.context.outbox.send(origin, Message::Released { gathering: id });
+            self.context.outbox.send(origin, Message::Released { trip: id });
         }
         delegation.needed_shards.retain(|needed| *needed == shard);
         self.on_message(Message::Delegations(vec![delegation]));

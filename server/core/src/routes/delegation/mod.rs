@@ -310,7 +310,7 @@ fn on_result(core: &mut Core, delegation: Delegation) {
                     add_shard(&mut needed, shard);
                 }
             }
-            let reason = match header.period == core.replication.leadership.epoch() {
+            let reason = match header.epoch == core.replication.leadership.epoch() {
                 true => Waiting::Trip { command, needed },
                 false => Waiting::Release { command },
             };

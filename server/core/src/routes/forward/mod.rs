@@ -80,7 +80,7 @@ impl Core {
             reads_replica: connection.reads_replica
                 && (connection.session_flags.reads_follower_shards
                     || !self.replication.leadership.routes_by_slot()),
-            period: self.replication.leadership.epoch(),
+            epoch: self.replication.leadership.epoch(),
             words: (0, 0),
         }
     }
@@ -199,7 +199,7 @@ impl Core {
             Err(Obstacle::Wait) => unreachable!("a forwarded command has begun"),
             Err(Obstacle::Outdated)
                 if self.replication.leadership.routes_by_slot()
-                    || header.period == LeaderEpoch::SPREAD =>
+                    || header.epoch == LeaderEpoch::SPREAD =>
             {
                 crate::dispatch::admission::spread::queue_or_redirect(self, from, header, args)
             }

@@ -211,7 +211,7 @@ impl Core {
             }
             false => self.store.shards.is_hidden((*shard).into()),
         };
-        (long_job.period, long_job.was_leader) != leadership_now
+        (long_job.epoch, long_job.was_leader) != leadership_now
             || shards.iter().any(is_lost)
             || !self
                 .job_shards(long_job)

@@ -215,7 +215,7 @@ impl Core {
             command: OwnedArgs::copy_of(args),
             job,
             hand: ShardHold::Empty,
-            period: self.replication.leadership.epoch(),
+            epoch: self.replication.leadership.epoch(),
             was_leader: self.replication.leadership.leads(),
             began_ns: self.context.now.mono_ns,
             ran_ns: 0,

@@ -121,7 +121,7 @@ fn select_links(core: &mut Core, open_round: &OpenRound) -> Vec<LinkRequest> {
     {
         let (is_claimed, delegation) = (position < open_round.claimed_links, &request.delegation);
         let has_shards =
-            has_reserved(core, open_round, delegation.head.period, &delegation.needed_shards);
+            has_reserved(core, open_round, delegation.head.epoch, &delegation.needed_shards);
         if has_shards && (is_claimed || !delegation.follows_commands) {
             selected.push(request);
         } else if is_claimed {

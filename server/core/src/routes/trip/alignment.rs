@@ -113,7 +113,7 @@ pub(super) fn align(core: &mut Core, mut gather: Box<Gather>) -> Option<Box<Gath
 fn apply_through(core: &mut Core, gather: &mut Gather, shard: u16, target: Index) -> bool {
     let Core { context, store, replication, .. } = core;
     let is_usable = |index: &usize| {
-        gather.period == replication.leadership.epoch()
+        gather.epoch == replication.leadership.epoch()
             && replication.replicas.is_from_current_epoch(&gather.collected[*index])
     };
     let index = gather.collected.iter().position(|held| held.id() == shard).filter(is_usable);

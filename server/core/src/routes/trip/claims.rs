@@ -36,7 +36,7 @@ impl Core {
             is_only_shard: pending_claims == 1,
             accepts_copy: gather.accepts_copies,
         };
-        let claim = Claim { origin: self.context.id, id, epoch: gather.period, kind };
+        let claim = Claim { origin: self.context.id, id, epoch: gather.epoch, kind };
         send_claims(&mut self.context, Claim { kind: ClaimKind::Keep, ..claim }, &kept);
         send_claims(&mut self.context, claim, &wanted);
         self.store.custody.begin_collecting(gather, pending_claims, deadline_ns);

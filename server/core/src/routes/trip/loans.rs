@@ -56,7 +56,7 @@ impl Core {
     /// loan is of no use: a claim was refused, or leadership has changed.
     pub(crate) fn on_borrowed(&mut self, mut gather: Gather) {
         let loan = Loan::from_message(std::mem::take(&mut gather.collected));
-        gather.is_turned_back |= gather.period != self.replication.leadership.epoch()
+        gather.is_turned_back |= gather.epoch != self.replication.leadership.epoch()
             || !loan.iter().all(|shard| self.replication.replicas.is_from_current_epoch(shard));
         match self.trips.take_purpose(gather.id) {
             Purpose::Clients { needed, queued } => {
@@ -170,7 +170,7 @@ impl Core {
             self.store.shards.get((*shard).into()).is_some_and(|held| held.open_index() == *index)
         };
         let needs_open_entry = fences.iter().any(is_open);
-        let waiter = Waiter::Gathering { core: self.context.id, id };
+        let waiter = Waiter::Trip { core: self.context.id, id };
         !fences.is_empty() && self.store.gate.wait(waiter, &fences, needs_open_entry).is_ok()
     }
 
@@ -186,9 +186,9 @@ impl Core {
             by_owner.entry(self.context.owner_of(shard.id())).or_default().push(shard);
         }
         for (owner, shards) in by_owner {
-            let gathering = changes.awaited_owners.binary_search(&owner).ok().map(|_| changes.trip);
+            let trip = changes.awaited_owners.binary_search(&owner).ok().map(|_| changes.trip);
             let (origin, transaction) = (self.context.id, changes.transaction.clone());
-            self.deliver(owner, Message::ShardsReturned { shards, origin, gathering, transaction });
+            self.deliver(owner, Message::ShardsReturned { shards, origin, trip, transaction });
         }
     }
 
@@ -204,8 +204,8 @@ impl Core {
         loan.iter().for_each(|shard| self.waiting.wake_line(shard.id()));
         let stale = loan.split_off(|it| !self.replication.replicas.is_from_current_epoch(it));
         if !stale.is_empty() {
-            if let Some(gathering) = trip.take() {
-                self.context.send_spread_update(origin, SpreadMessage::InDoubt { gathering });
+            if let Some(trip) = trip.take() {
+                self.context.send_spread_update(origin, SpreadMessage::InDoubt { trip });
             }
             let Core { context, store, checkpoints, replication, .. } = self;
             replication.receive_stale_shards(context, store, checkpoints, stale);
@@ -237,10 +237,10 @@ impl Core {
         }
         let returned = self.attach(loan);
         if let Some(id) = trip {
-            let waiter = Waiter::Gathering { core: origin, id };
+            let waiter = Waiter::Trip { core: origin, id };
             if fences.is_empty() || self.store.gate.wait(waiter, &fences, needs_open_entry).is_err()
             {
-                self.context.outbox.send(origin, Message::Released { gathering: id });
+                self.context.outbox.send(origin, Message::Released { trip: id });
             }
         }
         self.close_large_entries(&returned);

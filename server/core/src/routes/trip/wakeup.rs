@@ -259,16 +259,16 @@ impl Core {
 
     pub(super) fn lend_to_waiter(&mut self, id: u16, db: u16, key: &[u8], waiter: Waiter) {
         let Some(shard) = self.lend(id).into_message().pop() else { return };
-        let (key, period) = (key.into(), self.replication.leadership.epoch());
-        let message = Box::new(Wakeup { shard, db, key, waiter, period });
+        let (key, epoch) = (key.into(), self.replication.leadership.epoch());
+        let message = Box::new(Wakeup { shard, db, key, waiter, epoch });
         self.context.outbox.send(waiter.core, Message::Lend(message));
     }
 
     /// Serves a blocked client with a shard lent by another core.
     pub(crate) fn on_lent_to_waiter(&mut self, message: Wakeup) {
-        let Wakeup { shard, db, key, waiter, period } = message;
+        let Wakeup { shard, db, key, waiter, epoch } = message;
         let (id, loan) = (shard.id(), Loan::from_message(vec![shard]));
-        if period != self.replication.leadership.epoch() {
+        if epoch != self.replication.leadership.epoch() {
             return self.return_loan(loan);
         }
         self.run_trip(loan, |core, _| {
@@ -303,7 +303,7 @@ impl Core {
             return self.run_trip(loan, |core, _| core.retry_blocked(conn));
         }
         self.return_loan(loan);
-        if gather.period == self.replication.leadership.epoch() {
+        if gather.epoch == self.replication.leadership.epoch() {
             self.waiting.for_trip.push_back((conn, needed));
         }
     }
