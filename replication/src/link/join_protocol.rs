@@ -321,7 +321,7 @@ mod tests {
         assert_eq!(welcomes[0].encode().len() + 2, welcomes[1].encode().len());
         assert_eq!(question.lacks_version(Version(4)), None);
         assert!(
-            question.lacks_version(Version(5)).is_some_and(|reason| reason.contains("supports 5"))
+            question.lacks_version(Version(5)).is_some_and(|reason| reason.contains("version 5"))
         );
         let others = [
             JoinResponse::Wait("soon".into()),

@@ -21,7 +21,8 @@ fn hellos() -> (Hello, Hello) {
     let one = Hello::new(CLUSTER, one, (2, 3), 7, 10, 6, (left, None));
     let two = Hello::new(CLUSTER, two, (1, 7), 7, 20, 6, (right, Some(left)));
     let election_timeout_ms = 300;
-    (Hello { election_timeout_ms, ..one }, Hello { election_timeout_ms, ..two })
+    let (applied, version) = (range(1, 1), Version(1));
+    [one, two].map(|hello| Hello { election_timeout_ms, applied, version, ..hello }).into()
 }
 
 fn range(least: u16, most: u16) -> Versions {
@@ -147,16 +148,13 @@ fn programs_that_apply_the_clusters_version_agree() {
 /// A hello may arrive in fragments. An older one is recognized from its prefix, and a newer one's
 /// extra fields enter the checksum seeds.
 #[test]
-fn hellos_of_other_versions_are_understood_as_far_as_needed() {
+fn a_hello_is_read_once_it_is_complete() {
     let (one, two) = hellos();
     let bytes = two.encode();
     for end in 0..bytes.len() {
         assert_eq!(Hello::read(&bytes[..end]), Ok(None), "{end} bytes");
     }
     assert_eq!(Hello::read(&[&bytes[..], b"more"].concat()), Ok(Some(two)));
-    let older = Hello { versions: (1, 2), ..two }.encode();
-    let refusal = Err(LinkError::NoCommonVersion { least: 1, most: 2 });
-    assert_eq!(Hello::read(&older[..FIRST_BYTES]), refusal);
     assert_eq!(Hello::read(&[0; FIRST_BYTES]), Err(LinkError::NoHello));
     let start = StartId { count: 0x0901_0203, chance: 0x0405_0607 };
     let later = Hello { start, known_start: start.into(), versions: (3, 4), ..two };

@@ -16,6 +16,8 @@ use harness::{Client, Cluster, Server, Value};
 use replication::link::hello::Hello;
 use replication::version::Versions;
 
+use super::versions::of_the_first_version;
+
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn server(cluster: &Cluster, place: usize) -> &Server {
@@ -115,7 +117,9 @@ fn proxy_sees_no_value_or_password_and_a_flipped_bit_loses_nothing() -> Result<(
 
 #[test]
 fn plain_link_is_refused() -> Result<()> {
-    let cluster = Cluster::start(3)?;
+    let mut cluster = of_the_first_version();
+    (0..3).try_for_each(|place| cluster.start_node(place))?;
+    await_protection(&cluster, 1, "tls-key")?;
     // All that release 0.1 needed to authenticate.
     let first = Identity::load(cluster.directory(0)).unwrap();
     let (id, own) = (first.cluster.to_le_bytes(), (first.directory, None));

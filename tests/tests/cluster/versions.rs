@@ -128,7 +128,7 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
 }
 
 /// A cluster whose directories record no version, as an older release wrote them.
-fn of_the_first_version() -> Cluster {
+pub(crate) fn of_the_first_version() -> Cluster {
     let cluster = Cluster::prepare(3, &[]).unwrap();
     for place in 0..3 {
         let node = place as u64 + 1;

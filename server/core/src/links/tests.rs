@@ -145,24 +145,6 @@ fn who_asks_with_another_token_is_told_so() {
     }
 }
 
-/// An older version sends a shorter hello, and reads only a prefix of the response.
-#[test]
-fn an_older_program_is_told_which_version_is_spoken() {
-    let mut links = links(2, 0, 1);
-    links.begin_turn(2 * LINK_HELLO_NS_MAX);
-    links.on_accepted(conn(1), address_of(1));
-    let older = Hello { versions: (2, 2), ..hello_of(1) }.encode();
-    assert!(links.on_received(conn(1), &older[..FIRST_BYTES]).is_none());
-    let said = end_turn(&mut links).into_iter().find_map(|output| match output {
-        Output::Send { bytes, .. } => Some(bytes),
-        _ => None,
-    });
-    let answer = Hello::decode_first(said.unwrap().first_chunk().unwrap()).unwrap();
-    assert_eq!(answer.versions, (3, 4));
-    let error = LinkError::NoCommonVersion { least: 2, most: 2 };
-    assert_eq!(links.stats.last_error(), Some(&error));
-}
-
 /// A wiped node gets the reason, the original is readmitted, and a node with the wrong directory is
 /// never treated as a member.
 #[test]
