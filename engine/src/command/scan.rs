@@ -8,6 +8,7 @@ use crate::args::Args;
 use crate::error::{CommandError, CommandResult, INVALID_CURSOR, SYNTAX};
 use crate::keyspace::{Entry, Shard, Shards};
 use crate::number::{parse_i64, parse_u64};
+use crate::reply::Reply;
 use crate::settings::Settings;
 use crate::slot::{first_slot_of, shard_of_slot};
 use crate::tier::Residency;
@@ -204,7 +205,9 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
         return spread_scan::scan(call, &history, cursor, &options);
     }
     let (mut shard, mut position) = decode_cursor(cursor, count);
-    let mut keys: Vec<Box<[u8]>> = Vec::new();
+    let (start, now_ms) = (call.reply.position(), call.space.now_ms());
+    let mut expired: Vec<Box<[u8]>> = Vec::new();
+    let mut listed = 0;
     let mut visited = 0;
     let scope = call.space.scope.clone().unwrap_or(0..count as u16);
     let (first, end) = (usize::from(scope.start), usize::from(scope.end));
@@ -220,8 +223,14 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
         let wanted = options.count - visited;
         position = shard_data.table(db).scan(position, wanted, |entry| {
             visited += 1;
-            if options.matches_entry(entry, call.space.settings) {
-                keys.push(entry.key().into());
+            if !options.matches_entry(entry, call.space.settings) {
+                return;
+            }
+            if entry.expires_at_ms().is_some_and(|at_ms| now_ms > at_ms) {
+                expired.push(entry.key().into());
+            } else {
+                call.reply.bulk(entry.key());
+                listed += 1;
             }
         });
         if position == 0 {
@@ -234,8 +243,12 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
             break (shard, position);
         }
     };
-    keys.retain(|key| call.space.peek(key).is_some());
-    write_scan(call, encode_cursor(call.space.shards, next), keys.iter().map(|key| &**key));
+    // As in Redis, a scan deletes the expired keys that it meets.
+    for key in &expired {
+        call.space.peek(key);
+    }
+    let next = encode_cursor(call.space.shards, next);
+    call.reply.insert_at(start, |reply| write_scan_head(reply, next, listed));
     Ok(())
 }
 
@@ -245,11 +258,14 @@ pub(crate) fn write_scan<'k>(
     next: u64,
     elements: impl ExactSizeIterator<Item = &'k [u8]>,
 ) {
-    call.reply.array(2);
-    let cursor = next.to_string();
-    call.reply.bulk(cursor.as_bytes());
-    call.reply.array(elements.len());
+    write_scan_head(&mut call.reply, next, elements.len());
     elements.for_each(|element| call.reply.bulk(element));
+}
+
+fn write_scan_head(reply: &mut Reply<'_>, next: u64, element_count: usize) {
+    reply.array(2);
+    reply.bulk(itoa::Buffer::new().format(next).as_bytes());
+    reply.array(element_count);
 }
 
 pub fn keys(call: &mut Call<'_, '_>) -> CommandResult {

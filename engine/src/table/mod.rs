@@ -203,7 +203,7 @@ impl<E: Entry> Table<E> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &E> {
-        self.segments.iter().flat_map(Segment::iter)
+        self.segments.iter().flat_map(Segment::iter_prefetched)
     }
 
     /// Removes the entries of one segment. `None` if the table is empty. `turn` counts the calls,

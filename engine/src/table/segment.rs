@@ -24,6 +24,9 @@ pub(super) const SPLIT_CHUNKS: usize = 128;
 /// Sibling segments with at most this many entries in total merge: 70 % of 64 chunks.
 const MERGE_LEN_MAX: usize = 320;
 
+/// The prefetch distance of an iteration or a scan, in chunks.
+pub(super) const WALK_AHEAD: usize = 3;
+
 /// The prefetch distance of a rebuild, in chunks.
 const REBUILD_AHEAD: usize = 2;
 
@@ -214,6 +217,23 @@ impl<E: Entry> Segment<E> {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &E> {
         self.chunks.iter().flat_map(Chunk::iter)
+    }
+
+    /// As [`Segment::iter`], for a caller that reads the entries.
+    pub(super) fn iter_prefetched(&self) -> impl Iterator<Item = &E> {
+        (0..WALK_AHEAD).for_each(|chunk| self.prefetch_entries(chunk));
+        self.chunks.iter().enumerate().flat_map(|(index, chunk)| {
+            self.prefetch_entries(index + WALK_AHEAD);
+            chunk.iter()
+        })
+    }
+
+    /// Prefetches the entries of a chunk, if the segment has it.
+    #[inline]
+    pub(super) fn prefetch_entries(&self, chunk: usize) {
+        if let Some(chunk) = self.chunks.get(chunk) {
+            chunk.iter().for_each(prefetch_entry_target);
+        }
     }
 
     pub(super) fn drain(&mut self) -> impl Iterator<Item = E> {
