@@ -110,19 +110,21 @@ impl<'a> PackedRef<'a> {
         self.seek(index).map(|position| self.at(position))
     }
 
-    /// The position of the first entry equal to `wanted` among every `stride`-th from the first
-    /// on: 1 for lists and sets, 2 for the fields of hashes.
-    pub fn find(self, wanted: &[u8], stride: usize) -> Option<usize> {
+    /// The position of the first entry that equals `wanted`.
+    pub fn find(self, wanted: &[u8]) -> Option<usize> {
+        self.position(|entry| entry == wanted)
+    }
+
+    /// The position of the first entry that meets the condition.
+    #[inline]
+    pub(crate) fn position(self, mut condition: impl FnMut(&'a [u8]) -> bool) -> Option<usize> {
         let mut position = COUNT_BYTES;
         while position < self.bytes.len() {
             let (start, len) = self.data(position);
-            if len == wanted.len() && &self.bytes[start..start + len] == wanted {
+            if condition(&self.bytes[start..start + len]) {
                 return Some(position);
             }
             position = start + len + back_bytes(start + len - position);
-            for _ in 1..stride {
-                position = self.end(position);
-            }
         }
         None
     }
@@ -149,19 +151,6 @@ impl<'a> PackedRef<'a> {
 
     pub(crate) fn to_packed(self) -> Packed {
         Packed { bytes: ThinBytes::from(self.bytes) }
-    }
-
-    /// Entries in pairs: fields and values, members and scores.
-    pub fn pairs(self) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + Clone {
-        Pairs { items: self.iter() }
-    }
-
-    /// Pairs of a range of indices of entries, both even.
-    pub(crate) fn pairs_range(
-        self,
-        range: std::ops::Range<usize>,
-    ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + Clone {
-        Pairs { items: self.iter_range(range) }
     }
 
     /// Where the data begins, and how long it is.
@@ -205,26 +194,6 @@ impl DoubleEndedIterator for Iter<'_> {
 }
 
 impl ExactSizeIterator for Iter<'_> {}
-
-#[derive(Clone)]
-struct Pairs<'a> {
-    items: Iter<'a>,
-}
-
-impl<'a> Iterator for Pairs<'a> {
-    type Item = (&'a [u8], &'a [u8]);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        Some((self.items.next()?, self.items.next()?))
-    }
-}
-
-impl DoubleEndedIterator for Pairs<'_> {
-    fn next_back(&mut self) -> Option<Self::Item> {
-        let second = self.items.next_back()?;
-        Some((self.items.next_back()?, second))
-    }
-}
 
 impl Packed {
     pub fn new() -> Self {

@@ -28,7 +28,7 @@ fn same(packed: &Packed, model: &[Vec<u8>]) {
                 .rev()
                 .eq(model[1.min(index)..index].iter().rev().map(|item| &item[..]))
         );
-        let found = view.find(item, 1).map(|position| view.at(position));
+        let found = view.find(item).map(|position| view.at(position));
         assert_eq!(found, Some(&item[..]));
     }
     assert_eq!(view.get(model.len()), None);
@@ -92,19 +92,9 @@ proptest! {
             (view.iter().take(500).map(<[u8]>::len).sum::<usize>(), view.get(3).map(<[u8]>::len))
         };
         let back = |bytes: Vec<u8>| PackedRef::new(&bytes).iter().rev().take(500).count();
-        let find = |bytes: Vec<u8>| PackedRef::new(&bytes).find(b"none", 2);
+        let find = |bytes: Vec<u8>| PackedRef::new(&bytes).find(b"none");
         let _ = std::panic::catch_unwind(|| walk(bytes.clone()));
         let _ = std::panic::catch_unwind(|| back(bytes.clone()));
         let _ = std::panic::catch_unwind(|| find(bytes.clone()));
     }
-}
-
-#[test]
-fn find_with_a_stride_skips_values() {
-    let packed: Packed = [&b"a"[..], b"b", b"b", b"c"].into_iter().collect();
-    let view = packed.view();
-    assert_eq!(view.find(b"b", 2), view.seek(2));
-    assert_eq!(view.find(b"c", 2), None);
-    assert!(view.pairs().eq([(&b"a"[..], &b"b"[..]), (b"b", b"c")]));
-    assert!(view.pairs().rev().eq([(&b"b"[..], &b"c"[..]), (b"a", b"b")]));
 }

@@ -61,7 +61,7 @@ impl ZSet {
 
     pub fn len(&self) -> usize {
         match self.repr.get() {
-            Form::A(packed) => packed.len() / 2,
+            Form::A(packed) => packed.len(),
             Form::B(large) => large.len(),
             Form::C(never) => match never {},
         }
@@ -97,8 +97,7 @@ impl ZSet {
         limits: &EncodingLimits,
         hasher: &Hasher64,
     ) {
-        if len > limits.zset_max_listpack_entries || member_len_max > limits.zset_max_listpack_value
-        {
+        if exceeds_packed(len, member_len_max, limits) {
             self.convert(hasher);
         }
     }
@@ -117,9 +116,10 @@ impl ZSet {
     ) -> Option<f64> {
         assert!(!score.is_nan(), "a score is a number");
         if let Form::A(packed) = self.repr.get()
+            && exceeds_packed(packed.len() + 1, member.len(), limits)
             && small::find(packed, member).is_none()
         {
-            self.expect(packed.len() / 2 + 1, member.len(), limits, hasher);
+            self.convert(hasher);
         }
         match self.repr.get_mut() {
             Form::A(mut packed) => small::set(&mut packed, member, score),
@@ -133,7 +133,7 @@ impl ZSet {
         match self.repr.get_mut() {
             Form::A(mut packed) => {
                 let (position, score) = small::find(packed.view(), member)?;
-                packed.delete_at(position, 2);
+                packed.delete_at(position, 1);
                 Some(score)
             }
             Form::B(mut large) => large.remove(member),
@@ -144,7 +144,7 @@ impl ZSet {
     /// The 0-based ascending rank. The descending rank is `len - 1 - rank`.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         match self.repr.get() {
-            Form::A(packed) => packed.pairs().position(|(other, _)| other == member),
+            Form::A(packed) => small::range(packed, 0..usize::MAX).position(|it| it.0 == member),
             Form::B(large) => large.rank(member),
             Form::C(never) => match never {},
         }
@@ -162,9 +162,9 @@ impl ZSet {
     pub(crate) fn ranks_by_lex(&self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
         let (start, end) = match self.repr.get() {
             Form::A(packed) => {
-                let members = packed.pairs().map(|(member, _)| member);
-                let start = members.clone().take_while(|&member| min.is_above(member)).count();
-                (start, members.take_while(|&member| !max.is_below(member)).count())
+                let members = || small::range(packed, 0..usize::MAX).map(|(member, _)| member);
+                let start = members().take_while(|&member| min.is_above(member)).count();
+                (start, members().take_while(|&member| !max.is_below(member)).count())
             }
             Form::B(large) => {
                 let start = large.tree().partition(|item| min.is_above(item.bytes()));
@@ -205,7 +205,7 @@ impl ZSet {
         match self.repr.get_mut() {
             Form::A(mut packed) => {
                 small::range(packed.view(), ranks.clone()).for_each(|(m, score)| removed(m, score));
-                packed.delete(2 * ranks.start, 2 * ranks.len());
+                packed.delete(ranks.start, ranks.len());
             }
             Form::B(mut large) => {
                 for _ in ranks.clone() {
@@ -311,6 +311,10 @@ impl ZSet {
         }
         self.repr.replace(Form::B(ThinBox::new(large)));
     }
+}
+
+fn exceeds_packed(len: usize, member_len: usize, limits: &EncodingLimits) -> bool {
+    len > limits.zset_max_listpack_entries || member_len > limits.zset_max_listpack_value
 }
 
 impl Default for ZSet {
