@@ -28,6 +28,11 @@ impl Hasher64 {
         hasher.write(bytes);
         hasher.finish()
     }
+
+    /// For a temporary `HashMap` of bytes that clients have chosen.
+    pub(crate) fn for_map(&self) -> RandomState {
+        self.state.clone()
+    }
 }
 
 /// MurmurHash64A. Unlike [`Hasher64`], it is part of stored data: HyperLogLogs and Bloom filters.

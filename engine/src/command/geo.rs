@@ -9,6 +9,8 @@ mod grid;
 mod query;
 pub mod search;
 
+use smallvec::SmallVec;
+
 use grid::Point;
 use query::{parse_point, parse_unit};
 
@@ -80,20 +82,47 @@ fn point_of(zset: Option<&ZSet>, member: &[u8]) -> Option<Point> {
 /// Writes a distance with four decimals.
 fn write_distance(reply: &mut Reply<'_>, distance: f64) {
     let scaled = (distance * 10_000.0).round_ties_even() as u64;
-    reply.bulk(format!("{}.{:04}", scaled / 10_000, scaled % 10_000).as_bytes());
+    let mut text = SmallVec::<[u8; 32]>::new();
+    text.extend_from_slice(itoa::Buffer::new().format(scaled / 10_000).as_bytes());
+    let point = text.len();
+    // The leading 1 keeps the zeros, and its place becomes the decimal point.
+    text.extend_from_slice(itoa::Buffer::new().format(10_000 + scaled % 10_000).as_bytes());
+    text[point] = b'.';
+    reply.bulk(&text);
 }
 
 /// Writes both coordinates with up to 17 decimals.
 fn write_point(reply: &mut Reply<'_>, point: Point) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {
-        let text = format!("{degrees:.17}");
-        let text = text.trim_end_matches('0').trim_end_matches('.').as_bytes();
+        let text = &format_coordinate(degrees)[..];
         match reply.is_resp3() {
             true => reply.raw(&[b",", text, b"\r\n"].concat()),
             false => reply.bulk(text),
         }
     }
+}
+
+/// As C's `%.17f` without trailing zeros. The general formatter would need big integers for that.
+fn format_coordinate(degrees: f64) -> SmallVec<[u8; 32]> {
+    const SCALE: u128 = 10_u128.pow(17);
+    debug_assert!(degrees.abs() < 1000.0);
+    // The magnitude is `mantissa / 2^shift`. A far smaller one rounds to zero too.
+    let mantissa = u128::from(degrees.to_bits() & ((1 << 52) - 1) | 1 << 52);
+    let shift = (1075 - (degrees.abs().to_bits() >> 52)).min(126);
+    let product = mantissa * SCALE;
+    // A tie is rounded to the even digit.
+    let scaled = (product + (1 << (shift - 1)) - 1 + (product >> shift & 1)) >> shift;
+    let mut text = SmallVec::new();
+    text.extend(degrees.is_sign_negative().then_some(b'-'));
+    text.extend_from_slice(itoa::Buffer::new().format((scaled / SCALE) as u64).as_bytes());
+    let point = text.len();
+    text.extend_from_slice(itoa::Buffer::new().format((SCALE + scaled % SCALE) as u64).as_bytes());
+    text[point] = b'.';
+    let zeros = text.iter().rev().take_while(|digit| **digit == b'0').count();
+    let end = text.len() - zeros;
+    text.truncate(if end == point + 1 { point } else { end });
+    text
 }
 
 #[cfg(test)]
@@ -129,6 +158,20 @@ mod tests {
             let search =
                 format!("GEORADIUS k {longitude} {} {} km STORE d", center.latitude, span * 60.0);
             Fixture::new(2).check(&[(&add, ":150\r\n"), (&search, &format!(":{inside}\r\n"))]);
+        }
+    }
+
+    #[test]
+    fn a_coordinate_has_the_digits_of_the_general_formatter() {
+        let mut rng = crate::rng::Rng::new(1);
+        let drawn =
+            (0..20_000).map(|_| rng.below(1 << 53) as f64 / (1_u64 << (46 + rng.below(18))) as f64);
+        let ties = (1..200).map(|odd| f64::from(odd) / f64::from(1 << 18));
+        for degrees in drawn.chain(ties).chain([0.0, 1e-300, 10.0, 180.0]).flat_map(|it| [it, -it])
+        {
+            let general = format!("{degrees:.17}");
+            let expected = general.trim_end_matches('0').trim_end_matches('.');
+            assert_eq!(&super::format_coordinate(degrees)[..], expected.as_bytes(), "{general}");
         }
     }
 }

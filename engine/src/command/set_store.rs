@@ -3,12 +3,18 @@
 //! The sets may be in several shards. Each key is first looked up normally (expiry, type check,
 //! access time), then all are borrowed at once. Nothing is written until the result is complete.
 
-use super::call::Call;
+use std::collections::HashSet;
+
+use ahash::RandomState;
+
+use super::call::{Call, WorkBound};
 use super::parse::integer;
 use crate::error::{CommandError, CommandResult, SYNTAX};
+use crate::hash::Hasher64;
 use crate::keyspace::{Space, Value, ValueRef};
 use crate::limits::LOOKUPS_PER_ELEMENT;
 use crate::value::Set;
+use crate::value::set::Member;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -97,9 +103,9 @@ fn count_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResul
             )?
         }
         Operation::Difference => {
-            let is_kept = |member: &[u8]| !sets[1..].iter().flatten().any(|it| it.contains(member));
+            let subtracted = subtracted_from_first(&sets, &call.space.shards.hasher());
             let members = sets[0].into_iter().flat_map(Set::iter);
-            call.bound.count_matches(work, limit, members.map(|it| is_kept(&it)))?
+            call.bound.count_matches(work, limit, members.map(|it| !subtracted.contains(it)))?
         }
     };
     call.reply.count(count);
@@ -107,62 +113,138 @@ fn count_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResul
 }
 
 fn reply_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResult {
-    let result = combine(call, 1, operation)?;
-    call.reply.set(result.len());
-    result.iter().for_each(|member| call.reply.bulk(&member));
+    let keys: Vec<&[u8]> = call.args.iter_from(1).collect();
+    check_sets(&mut call.space, &keys)?;
+    let sets = borrow_sets(&call.space, &keys, operation);
+    admit(&mut call.bound, &sets, operation)?;
+    let limits = &call.space.settings.encoding;
+    let mut write = |members: &[Member<'_>]| {
+        call.reply.set(members.len());
+        members.iter().for_each(|member| call.reply.bulk(member));
+    };
+    // Redis builds a set for the reply, unless it is an intersection. That sorts a few integers.
+    let members = members_of(&sets, operation, &call.space.shards.hasher());
+    if operation == Operation::Intersection || members.len() > limits.set_max_intset_entries {
+        write(&members);
+    } else {
+        write(&Vec::from_iter(build(&call.space, &sets, operation, &members).iter()));
+    }
     Ok(())
 }
 
 fn store_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResult {
-    let target = call.args.at(1);
-    let result = combine(call, 2, operation)?;
+    let keys: Vec<&[u8]> = call.args.iter_from(2).collect();
+    check_sets(&mut call.space, &keys)?;
+    let sets = borrow_sets(&call.space, &keys, operation);
+    admit(&mut call.bound, &sets, operation)?;
+    let members = members_of(&sets, operation, &call.space.shards.hasher());
+    let result = build(&call.space, &sets, operation, &members);
     let len = result.len();
-    call.space.store(target, (len > 0).then_some(Value::Set(result)))?;
+    call.space.store(call.args.at(1), (len > 0).then_some(Value::Set(result)))?;
     call.reply.count(len);
     Ok(())
 }
 
-/// The result of an operation on the sets of all arguments from `first` on.
-fn combine(
-    call: &mut Call<'_, '_>,
-    first: usize,
+fn admit(bound: &mut WorkBound, sets: &[Option<&Set>], operation: Operation) -> CommandResult {
+    bound.admit(work_of(sets, operation).max(lookup_work_of(sets, operation)))
+}
+
+/// The members of an operation's result, in the order in which they are first met.
+fn members_of<'s>(
+    sets: &[Option<&'s Set>],
     operation: Operation,
-) -> Result<Set, CommandError> {
-    let keys: Vec<&[u8]> = call.args.iter_from(first).collect();
-    check_sets(&mut call.space, &keys)?;
-    let (limits, hasher) = (&call.space.settings.encoding, call.space.shards.hasher());
-    let sets = borrow_sets(&call.space, &keys, operation);
-    call.bound.admit(work_of(&sets, operation).max(lookup_work_of(&sets, operation)))?;
-    let mut result = Set::new();
-    let mut add = |member: &[u8]| {
-        result.add(member, limits, &hasher);
-    };
+    hasher: &Hasher64,
+) -> Vec<Member<'s>> {
+    let mut members = Vec::new();
     match operation {
         Operation::Intersection => {
-            let (smallest, others) = split_smallest(&sets);
-            let members = smallest.into_iter().flat_map(Set::iter);
-            members.filter(|member| is_in_all(&others, member)).for_each(|member| add(&member));
+            let (smallest, others) = split_smallest(sets);
+            smallest.into_iter().flat_map(Set::iter).for_each(|member| {
+                members.extend(is_in_all(&others, &member).then_some(member));
+            });
         }
         Operation::Union => {
-            let members = sets.iter().flatten().flat_map(|set| set.iter());
-            members.for_each(|member| add(&member));
+            let largest = sets.iter().flatten().map(|set| set.len()).max().unwrap_or(0);
+            let mut seen = HashSet::with_capacity_and_hasher(largest, hasher.for_map());
+            sets.iter().flatten().flat_map(|set| set.iter()).for_each(|member| {
+                members.extend(seen.insert(member).then_some(member));
+            });
         }
         Operation::Difference => {
-            let (first, others) = sets.split_first().expect("the arity asks for a key");
-            let members = first.iter().flat_map(|set| set.iter());
-            if removes_others(&sets) {
-                members.for_each(|member| add(&member));
-                for member in others.iter().flatten().flat_map(|set| set.iter()) {
-                    result.remove(&member);
-                }
-            } else {
-                members
-                    .filter(|member| !others.iter().flatten().any(|set| set.contains(member)))
-                    .for_each(|member| add(&member));
-            }
+            let subtracted = subtracted_from_first(sets, hasher);
+            sets[0].into_iter().flat_map(Set::iter).for_each(|member| {
+                members.extend((!subtracted.contains(member)).then_some(member));
+            });
         }
     }
-    Ok(result)
+    members
+}
+
+/// The set of a result's members, in the encoding that Redis would give it.
+fn build(
+    space: &Space<'_>,
+    sets: &[Option<&Set>],
+    operation: Operation,
+    members: &[Member<'_>],
+) -> Set {
+    let (limits, hasher) = (&space.settings.encoding, space.shards.hasher());
+    let mut result = Set::with_room(members.len(), limits, &hasher);
+    if operation == Operation::Difference && removes_others(sets) {
+        for member in sets[0].into_iter().flat_map(Set::iter) {
+            result.add(&member, limits, &hasher);
+        }
+        for member in sets[1..].iter().flatten().flat_map(|set| set.iter()) {
+            result.remove(&member);
+        }
+    } else {
+        for member in members {
+            result.add(member, limits, &hasher);
+        }
+    }
+    result
+}
+
+fn subtracted_from_first<'s>(sets: &[Option<&'s Set>], hasher: &Hasher64) -> Subtracted<'s> {
+    let others = sets[1..].iter().flatten().map(|set| ValueRef::Set(set));
+    Subtracted::new(sets[0].map_or(0, Set::len), others, hasher)
+}
+
+/// The sets and sorted sets that a difference subtracts. Those that are much smaller than the first
+/// input are merged, so that a difference costs no more than a few times the size of its inputs.
+pub(super) struct Subtracted<'s> {
+    merged: HashSet<Member<'s>, RandomState>,
+    large: Vec<ValueRef<'s>>,
+}
+
+impl<'s> Subtracted<'s> {
+    /// Merging a member costs about as much as this many lookups.
+    const LOOKUPS_PER_MERGE: usize = 4;
+
+    pub(super) fn new(
+        first_len: usize,
+        values: impl Iterator<Item = ValueRef<'s>>,
+        hasher: &Hasher64,
+    ) -> Self {
+        let (mut merged, mut large) = (HashSet::with_hasher(hasher.for_map()), Vec::new());
+        for value in values {
+            match value {
+                _ if value.elements() * Self::LOOKUPS_PER_MERGE >= first_len => large.push(value),
+                ValueRef::Set(set) => merged.extend(set.iter()),
+                ValueRef::ZSet(zset) => merged.extend(zset.iter().map(|it| Member::Bytes(it.0))),
+                _ => {}
+            }
+        }
+        Subtracted { merged, large }
+    }
+
+    pub(super) fn contains(&self, member: Member<'s>) -> bool {
+        let has_member = |value: &ValueRef<'_>| match value {
+            ValueRef::Set(set) => set.contains(&member),
+            ValueRef::ZSet(zset) => zset.score(&member).is_some(),
+            _ => false,
+        };
+        self.merged.contains(&member) || self.large.iter().any(has_member)
+    }
 }
 
 /// The number of members that an operation visits.

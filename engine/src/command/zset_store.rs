@@ -5,14 +5,15 @@ use std::collections::HashMap;
 
 use super::call::{Call, WorkBound};
 use super::parse::integer;
+use super::set_store::Subtracted;
 use super::zset::write_members;
 use super::zset_range::store;
 use crate::error::{CommandError, CommandResult, SYNTAX, WRONG_TYPE};
 use crate::keyspace::{Entry, Space, ValueRef};
 use crate::limits::LOOKUPS_PER_ELEMENT;
 use crate::number::{parse_f64, parse_i64};
-use crate::value::ZSet;
 use crate::value::set::Member;
+use crate::value::zset::Gathered;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -83,13 +84,13 @@ fn reply_combined(call: &mut Call<'_, '_>, operation: Operation, name: &str) -> 
 
 fn store_combined(call: &mut Call<'_, '_>, operation: Operation, name: &str) -> CommandResult {
     let options = parse_options(call, 2, operation, name, false)?;
-    let result = sorted(combine(&call.space, &mut call.bound, operation, &options)?);
+    let result = combine(&call.space, &mut call.bound, operation, &options)?;
     let (limits, hasher) = (call.space.settings.encoding, call.space.shards.hasher());
-    let mut zset = ZSet::new();
+    let mut gathered = Gathered::with_room(result.len(), &hasher);
     for (member, score) in &result {
-        zset.set(member, *score, &limits, &hasher);
+        gathered.add(member, *score);
     }
-    store(call, call.args.at(1), zset)
+    store(call, call.args.at(1), gathered.into_zset(&limits, &hasher))
 }
 
 struct Options<'a> {
@@ -230,9 +231,12 @@ fn combine<'s>(
     }
     let (first, others) = inputs.split_first().expect("the options ask for a key");
     let (mut result, aggregate) = (Scores::new(), options.aggregate);
+    let hasher = space.shards.hasher();
     if operation == Operation::Union {
         bound.admit(inputs.iter().map(|input| input.len()).sum())?;
-        let mut index_by_member = HashMap::with_capacity(others.last().unwrap_or(first).len());
+        let largest = others.last().unwrap_or(first).len();
+        let mut index_by_member = HashMap::with_capacity_and_hasher(largest, hasher.for_map());
+        result.reserve(largest);
         for input in &inputs {
             input.for_each(|member, score| {
                 let index = *index_by_member.entry(member).or_insert(result.len());
@@ -245,12 +249,17 @@ fn combine<'s>(
         return Ok(result);
     }
     bound.admit(first.len() * (inputs.len() / LOOKUPS_PER_ELEMENT).max(1))?;
+    if operation == Operation::Difference {
+        let values = others.iter().filter_map(|other| other.value);
+        let subtracted = Subtracted::new(first.len(), values, &hasher);
+        first.for_each(|member, score| {
+            result.extend((!subtracted.contains(member)).then_some((member, score)));
+        });
+        return Ok(result);
+    }
     first.for_each(|member, score| {
         let mut scores = others.iter().map(|other| other.score(&member));
-        let kept = match operation {
-            Operation::Difference => scores.all(|found| found.is_none()).then_some(score),
-            _ => scores.try_fold(score, |sum, more| Some(aggregate.join(sum, more?))),
-        };
+        let kept = scores.try_fold(score, |sum, more| Some(aggregate.join(sum, more?)));
         result.extend(kept.map(|score| (member, score)));
     });
     Ok(result)

@@ -184,7 +184,7 @@ impl Set {
     pub fn contains(&self, member: &[u8]) -> bool {
         match self.repr.get() {
             Form::A(integers) => parse_integer(member).is_some_and(|n| integers.contains(n)),
-            Form::B(packed) => packed.find(member, 1).is_some(),
+            Form::B(packed) => packed.find(member).is_some(),
             Form::C(large) => large.table.get(large.table.hash(member), member).is_some(),
         }
     }
@@ -253,7 +253,7 @@ impl Set {
                 }
                 None => AddOutcome::NeedsTable,
             },
-            Form::B(packed) if packed.view().find(member, 1).is_some() => AddOutcome::Present,
+            Form::B(packed) if packed.view().find(member).is_some() => AddOutcome::Present,
             Form::B(mut packed) if fits_packed(packed.len()) => {
                 packed.push_back(member);
                 AddOutcome::Added
@@ -267,7 +267,7 @@ impl Set {
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self.repr.get_mut() {
             Form::A(mut integers) => parse_integer(member).is_some_and(|n| integers.remove(n)),
-            Form::B(mut packed) => match packed.view().find(member, 1) {
+            Form::B(mut packed) => match packed.view().find(member) {
                 Some(position) => packed.delete_at(position, 1) == 1,
                 None => false,
             },
