@@ -135,7 +135,9 @@ pub(crate) fn write_value(
         Value::Table => {
             frame.tick()?;
             let first_free = frame.stack.top() + 1;
-            if !write_scalar(&mut frame.stack, at, reply) {
+            if let Some(len) = plain_array_len(&mut frame.stack, at) {
+                write_array(frame, at, len, depth + 1, reply)?;
+            } else if !write_scalar(&mut frame.stack, at, reply) {
                 write_aggregate(frame, at, depth + 1, reply)?;
             }
             frame.stack.drop_from(first_free);
@@ -143,6 +145,21 @@ pub(crate) fn write_value(
         _ => reply.null(),
     }
     frame.check_buffer(start, reply.position())
+}
+
+/// The length of a table whose keys are 1, 2 and so on. Such a table has none of the seven fields
+/// that give a result another type, and looking for those would cost more than this walk.
+fn plain_array_len(stack: &mut Stack<'_>, table: At) -> Option<usize> {
+    let (mut len, mut cursor) = (0, 0);
+    while let Some(key) = stack.push_next(table, &mut cursor) {
+        len += 1;
+        let is_next_index = stack.get(key) == Value::Number(len as f64);
+        stack.drop_from(key);
+        if !is_next_index {
+            return None;
+        }
+    }
+    Some(len)
 }
 
 /// Writes a table that stands for an error, a status or a single value of RESP3.
@@ -210,6 +227,16 @@ fn write_aggregate(
         exists
     };
     let len = (1..).take_while(exists).count();
+    write_array(frame, table, len, depth, reply)
+}
+
+fn write_array(
+    frame: &mut Frame<'_>,
+    table: At,
+    len: usize,
+    depth: usize,
+    reply: &mut Reply<'_>,
+) -> Result<(), Exit> {
     frame.spend(len as i32);
     reply.array(len);
     write_elements(frame, table, 1..=len, depth, reply)

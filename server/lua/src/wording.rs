@@ -12,6 +12,20 @@ pub(crate) fn with_number<R>(number: f64, digits: usize, consume: impl FnOnce(&s
         let text = if number.is_nan() { "-nan" } else { "-inf" };
         return consume(&text[usize::from(number.is_sign_positive())..]);
     }
+    // If the shortest form has no more digits than asked for, rounding gives exactly those.
+    if (1e-4..1e14).contains(&number.abs()) && number.fract() != 0.0 {
+        let mut buffer = ryu::Buffer::new();
+        let shortest = buffer.format_finite(number);
+        let significant = shortest.trim_start_matches(['-', '0', '.']);
+        if significant.len() - usize::from(number.abs() >= 1.0) <= digits {
+            return consume(shortest);
+        }
+    }
+    with_rounded(number, digits, consume)
+}
+
+/// As [`with_number`], for any finite number.
+fn with_rounded<R>(number: f64, digits: usize, consume: impl FnOnce(&str) -> R) -> R {
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
     let exponent: i32 = exponent.parse().unwrap_or(0);
@@ -98,6 +112,20 @@ mod tests {
         assert_eq!(named("f()\nreturn redis.cal('ping')").unwrap(), expected);
         for source in ["\nredis.call(f())", "\nreturn a..f()", "\nx = a.b + f()", "a.b()"] {
             assert_eq!(named(source), None, "{source}");
+        }
+    }
+
+    #[test]
+    fn the_shortest_form_is_used_only_where_it_equals_the_rounded_one() {
+        let mut rng = engine::rng::Rng::new(1);
+        for _ in 0..50_000 {
+            let magnitude = 10_u64.pow(1 + rng.below(17) as u32);
+            let number = rng.below(magnitude) as f64 / 10_f64.powi(rng.below(21) as i32);
+            let digits = 1 + rng.below(14) as usize;
+            for number in [number, -number] {
+                let expected = with_rounded(number, digits, str::to_owned);
+                assert_eq!(with_number(number, digits, str::to_owned), expected, "{digits}");
+            }
         }
     }
 }

@@ -12,6 +12,9 @@ use crate::state::{Exit, Frame};
 /// The field of a metatable that keeps an empty table an array.
 pub(crate) const ARRAY_MARK: &CStr = c"__is_cjson_array";
 
+/// Bounds the room that a wrong guess of an object's size wastes.
+const EXPECTED_FIELDS_MAX: usize = 16;
+
 pub(super) fn decode(frame: &mut Frame<'_>) -> Results {
     if frame.stack.arguments() != 1 {
         return Err(frame.bad_argument(1, "expected 1 argument"));
@@ -21,7 +24,7 @@ pub(super) fn decode(frame: &mut Frame<'_>) -> Results {
         return Err("JSON parser does not support UTF-16 or UTF-32".into());
     }
     let is_lenient = frame.session.json.decodes_invalid != 0;
-    let mut reader = Reader { text, at: 0, token_at: 0, is_lenient };
+    let mut reader = Reader { text, at: 0, token_at: 0, is_lenient, expected_fields: 0 };
     let first = reader.next();
     reader.push_value(frame, first, 1)?;
     match reader.next() {
@@ -45,6 +48,8 @@ struct Reader<'a> {
     token_at: usize,
     /// Takes `inf`, `nan`, a plus sign, leading zeros and hexadecimal numbers.
     is_lenient: bool,
+    /// The size of the last object. The next one is often alike, and then needs no rehashing.
+    expected_fields: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -84,8 +89,10 @@ impl<'a> Reader<'a> {
     }
 
     fn push_object(&mut self, frame: &mut Frame<'_>, depth: usize) -> Results {
-        let table = frame.stack.push(Value::Table);
         let mut next = Some(self.next()).filter(|first| *first != Token::Punct(b'}'));
+        let table =
+            frame.stack.push_table(0, if next.is_some() { self.expected_fields } else { 0 });
+        let mut fields = 0;
         while let Some(token) = next {
             let Token::Text(key) = token else {
                 return Err(self.expected("object key string", &token));
@@ -97,8 +104,10 @@ impl<'a> Reader<'a> {
             };
             self.push_value(frame, value, depth)?;
             frame.stack.set_pair(table)?;
+            fields += 1;
             next = self.next_member(b'}', "comma or object end")?;
         }
+        self.expected_fields = EXPECTED_FIELDS_MAX.min(fields);
         Ok(1)
     }
 
