@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::system::{Bytes, Records, Section};
+use engine::system::{Bytes, Records, Section, Table};
 
 use super::lines::UserLines;
 use super::password::{Hash, Passwords};
@@ -21,6 +21,9 @@ pub struct Users {
     stored: BTreeMap<Bytes, Stored>,
     /// Edits of the configuration that apply here before they are stored.
     previews: BTreeMap<Bytes, Preview>,
+    /// The records and the names of the previews from which `stored` was built.
+    table: Table,
+    previewed: Vec<Bytes>,
     /// With `requirepass` applied.
     default: Arc<User>,
     /// The emergency user. It accepts no password, except at a node where `quoring-ctl rescue` was
@@ -55,6 +58,8 @@ impl Users {
                 .collect(),
             stored: BTreeMap::new(),
             previews: BTreeMap::new(),
+            table: Table::default(),
+            previewed: Vec::new(),
             default: Arc::new(User::unlimited(DEFAULT, Passwords::Any)),
             rescue: Arc::new(rescue),
             requirepass: requirepass.map(Hash::of),
@@ -122,19 +127,24 @@ impl Users {
         self.previews.clear();
     }
 
-    /// Decodes only the changed records.
+    /// Decodes only the changed records, and does not visit the others.
     pub fn set_records(&mut self, records: &Records) {
         self.previews.retain(|name, it| records.get(Section::Users, name) == Some(&it.replaced));
-        let mut previous = std::mem::take(&mut self.stored).into_iter().peekable();
-        let entry = |(name, record): (&Bytes, &Bytes)| {
-            let record = self.previews.get(name).map_or(record, |preview| &preview.record);
-            while previous.next_if(|(old, _)| old < name).is_some() {}
-            previous.next_if(|(old, it)| old == name && it.record == *record).unwrap_or_else(|| {
-                let user = Record::decode(name, record).user.map(Arc::new);
-                (name.clone(), Stored { record: record.clone(), user })
-            })
-        };
-        self.stored = records.table(Section::Users).iter().map(entry).collect();
+        let table = records.table(Section::Users);
+        let previous = std::mem::replace(&mut self.table, Arc::clone(table));
+        let previewed =
+            std::mem::replace(&mut self.previewed, self.previews.keys().cloned().collect());
+        let changed = table.difference(&previous).chain(previous.difference(table));
+        for name in changed.map(|(name, _)| name).chain(&previewed).chain(&self.previewed) {
+            match self.previews.get(name).map(|it| &it.record).or(table.get(name)) {
+                None => _ = self.stored.remove(name),
+                Some(record) if self.stored.get(name).is_some_and(|it| it.record == *record) => {}
+                Some(record) => {
+                    let user = Record::decode(name, record).user.map(Arc::new);
+                    self.stored.insert(name.clone(), Stored { record: record.clone(), user });
+                }
+            }
+        }
         self.rebuild_default_user();
     }
 
