@@ -61,8 +61,8 @@ impl Machine for DrivenCore {
     }
 
     #[inline]
-    fn awaits_prompt_event(&self) -> bool {
-        self.0.awaits_prompt_event()
+    fn awaited_poll_ns(&self) -> u64 {
+        self.0.awaited_poll_ns()
     }
 
     #[inline]

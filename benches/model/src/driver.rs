@@ -10,7 +10,7 @@ use base::machine::io::{ConnId, Input, Machine, Now, Output, Port};
 use base::machine::limits::CORES_MAX;
 use replication::log::LogOperation;
 use replication::log::backoff::Backoff;
-use runtime::limits::{AWAITED_POLL_NS, RECEIVE_BUFFER_BYTES, TURN_COMPLETIONS_MAX};
+use runtime::limits::{RECEIVE_BUFFER_BYTES, TURN_COMPLETIONS_MAX};
 use server_core::completion::LogDone;
 use server_core::core::Core;
 use server_core::mesh::message::Message;
@@ -169,8 +169,9 @@ impl Driver {
 
     /// Follows `server/runtime/src/driver/waiting.rs`, for a core on a processor of its own.
     fn start_poll(&mut self, world: &mut World) -> bool {
-        let is_awaited = self.machine.awaits_prompt_event() && self.poll_backoff.takes_turn();
-        let until_ns = if is_awaited { self.now_ns + AWAITED_POLL_NS } else { 0 };
+        let awaited_ns = self.machine.awaited_poll_ns();
+        let is_awaited = awaited_ns > 0 && self.poll_backoff.takes_turn();
+        let until_ns = if is_awaited { self.now_ns + awaited_ns } else { 0 };
         let request_due_ns = self.machine.next_request_due_ns().unwrap_or(0);
         let until_ns = until_ns.max(request_due_ns).min(self.deadline_ns);
         if until_ns <= self.now_ns || !world.allows_polling {

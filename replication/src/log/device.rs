@@ -11,8 +11,8 @@ use super::congestion::Congestion;
 use super::gathering::{Gathering, Purpose};
 use super::journal::{JOURNAL_SEGMENT, JournalHeader, JournalWriter, Piece, RecordRange};
 use super::limits::{
-    BLOCK_BYTES, CALM_PERIODS, CONGESTION_PERIOD_NS, CORES_PER_CHECKPOINT, GATHERING_NS_MAX,
-    NEXT_WRITE_PART, OVERLAPPING_WRITES_FACTOR, PIECE_BYTES_MAX, SLOW_WRITE_NS,
+    BLOCK_BYTES, CALM_PERIODS, CONGESTION_PERIOD_NS, CORES_PER_CHECKPOINT, FAST_AGAIN_PERCENT,
+    GATHERING_NS_MAX, NEXT_WRITE_PART, OVERLAPPING_WRITES_FACTOR, PIECE_BYTES_MAX, SLOW_WRITE_NS,
     YIELDING_BYTES_PER_SECOND_MIN,
 };
 use super::meter::Meter;
@@ -39,6 +39,7 @@ pub struct DeviceState {
     gathering: Gathering,
     cores: u64,
     slow_write_ns: u64,
+    is_slow: bool,
     journal: Option<JournalWriter>,
     /// The core with a small write to its own log in flight, which found the device idle.
     lone_writer: Option<u16>,
@@ -68,6 +69,7 @@ impl Device {
             gathering: Gathering::default(),
             cores: cores as u64,
             slow_write_ns: SLOW_WRITE_NS,
+            is_slow: false,
             journal: journal.map(|header| JournalWriter::new(header, cores)),
             lone_writer: None,
             last_write_bytes: 0,
@@ -88,7 +90,7 @@ impl Device {
         }
     }
 
-    /// Sets the idle latency from which the device counts as slow.
+    /// Sets the usual latency from which the device counts as slow.
     pub fn with_slow_write_ns(self, ns: u64) -> Device {
         self.lock().slow_write_ns = ns;
         self
@@ -167,8 +169,9 @@ impl Device {
             self.halvings.store(halvings, Ordering::Relaxed);
             self.yields_until_ns.store(until_ns, Ordering::Relaxed);
         }
-        let is_slow = state.meter.idle_latency_ns() >= state.slow_write_ns;
-        let is_limited = is_slow && (state.has_journal() || state.is_single_core())
+        let percent = if state.is_slow { FAST_AGAIN_PERCENT } else { 100 };
+        state.is_slow = state.meter.usual_latency_ns() >= state.slow_write_ns / 100 * percent;
+        let is_limited = state.is_slow && (state.has_journal() || state.is_single_core())
             || state.meter.counts_writes(now_ns);
         if is_limited != self.is_limited() {
             self.is_limited.store(is_limited, Ordering::Relaxed);
@@ -179,6 +182,15 @@ impl Device {
 impl DeviceState {
     pub fn has_journal(&self) -> bool {
         self.journal.is_some()
+    }
+
+    pub fn usual_latency_ns(&self) -> u64 {
+        self.meter.usual_latency_ns()
+    }
+
+    /// Counts a write towards the usual latency. Call before [`Device::record_latency`].
+    pub fn on_short_write(&mut self, latency_ns: u64) {
+        self.meter.on_short_write(latency_ns);
     }
 
     pub fn journal_writes(&self) -> u64 {
@@ -321,5 +333,34 @@ impl DeviceState {
     fn writes_in_flight(&self) -> u64 {
         let of_journal = self.journal.as_ref().map_or(0, JournalWriter::writes_in_flight);
         of_journal + u64::from(self.lone_writer.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The verdicts after each of 20,000 short writes that cycle through these latencies.
+    fn verdicts(device: &Device, latencies_us: &[u64]) -> Vec<bool> {
+        let write = |latency_us: &u64| {
+            let mut state = device.lock();
+            state.on_short_write(latency_us * 1000);
+            device.record_latency(&mut state, 0, latency_us * 1000);
+            device.is_limited()
+        };
+        latencies_us.iter().cycle().take(20_000).map(write).collect()
+    }
+
+    #[test]
+    fn the_verdict_follows_the_usual_write_and_is_steady() {
+        let device = Device::new(1, None);
+        let lucky = verdicts(&device, &[150, 115, 200, 130, 20, 160, 140, 180]);
+        assert!(lucky.iter().all(|is_limited| *is_limited));
+        let near_the_threshold = verdicts(&device, &[70, 75, 85, 90]);
+        assert!(near_the_threshold.iter().all(|is_limited| *is_limited));
+        let fast_with_delays = verdicts(&device, &[25, 400, 30, 900]);
+        assert!(fast_with_delays[200..].iter().all(|is_limited| !is_limited));
+        let slow = verdicts(&device, &[150]);
+        assert!(slow[300..].iter().all(|is_limited| *is_limited));
     }
 }

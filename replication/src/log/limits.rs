@@ -54,9 +54,19 @@ pub const READ_BYTES: usize = 2 * RECORD_BYTES_MAX;
 /// From this size on, a write costs a device bandwidth rather than operations, and is never held.
 pub(crate) const SMALL_WRITE_BYTES: usize = 64 * 1024;
 
-/// From this idle latency on, cores share their small writes. A drive with power-loss protection
+/// From this usual latency on, cores share their small writes. A drive with power-loss protection
 /// takes 12 to 50 µs, which is less than the hop to another core. A flush or a network takes more.
 pub const SLOW_WRITE_NS: u64 = 80_000;
+
+/// A slow device counts as fast again below this percentage of [`SLOW_WRITE_NS`].
+pub(crate) const FAST_AGAIN_PERCENT: u64 = 75;
+
+/// Only writes up to this size count towards the usual latency. A longer one takes longer, and
+/// comes from a busy core, which notices its end late.
+pub const SHORT_WRITE_BYTES_MAX: usize = 2 * BLOCK_BYTES;
+
+/// A sample raises the usual latency by this fraction of it.
+pub(crate) const USUAL_LATENCY_STEPS: u64 = 128;
 
 /// The idle latency is the minimum of one to two such windows.
 pub(crate) const LATENCY_WINDOW_NS: u64 = 10_000_000_000;

@@ -7,7 +7,7 @@
 
 use super::limits::{
     LATENCY_WINDOW_NS, RATION_CYCLE_NS_MAX, RATION_INTERVAL_NS_MAX, SPACED_WRITES_MAX,
-    SPACED_WRITES_MIN, STALL_NS_MIN,
+    SPACED_WRITES_MIN, STALL_NS_MIN, USUAL_LATENCY_STEPS,
 };
 
 #[derive(Default)]
@@ -15,6 +15,8 @@ pub(super) struct Meter {
     /// The shortest latency of this window and of the one before; 0 without a sample.
     fastest_ns: [u64; 2],
     window_end_ns: u64,
+    /// The lower quartile of the latencies of short writes; 0 without a sample.
+    usual_ns: u64,
     /// When a running core last found its write overdue.
     overdue_ns: u64,
     /// The end of the last stall, and the writes since.
@@ -35,6 +37,22 @@ impl Meter {
     /// The latency of the idle device. The minimum excludes the time that busy cores add.
     pub(crate) fn idle_latency_ns(&self) -> u64 {
         self.fastest_ns.into_iter().filter(|ns| *ns > 0).min().unwrap_or(0)
+    }
+
+    /// The latency by which the device is judged. A single lucky write does not change it.
+    pub(crate) fn usual_latency_ns(&self) -> u64 {
+        if self.usual_ns > 0 { self.usual_ns } else { self.idle_latency_ns() }
+    }
+
+    /// Records a short write. A step down is three times as long as a step up, so the estimate
+    /// settles where a quarter of the samples lie below it.
+    pub(crate) fn on_short_write(&mut self, latency_ns: u64) {
+        let step_ns = self.usual_ns / USUAL_LATENCY_STEPS + 1;
+        self.usual_ns = match self.usual_ns {
+            0 => latency_ns.max(1),
+            usual_ns if latency_ns < usual_ns => usual_ns.saturating_sub(3 * step_ns).max(1),
+            usual_ns => usual_ns + step_ns,
+        };
     }
 
     /// The least time between two writes; 0 unless the volume is rationed.

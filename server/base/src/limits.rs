@@ -651,6 +651,14 @@ pub const PASSED_WORK_MAX: usize = 4096;
 /// a data center.
 pub const REQUEST_POLL_NS: u64 = 200_000;
 
+/// How long a core polls for a write, a forwarded command or a quorum. Leaving a deep sleep state
+/// takes a processor up to 290 µs.
+pub const AWAITED_POLL_NS: u64 = 100_000;
+
+/// A core polls longer for a write that usually ends within this time. Beyond it, the wake-up is
+/// too small a part of the write's latency to be worth the processor.
+pub const WRITE_POLL_NS_MAX: u64 = 500_000;
+
 /// A client's unanswered commands proxied to the leader, in bytes and by count. At either limit the
 /// client pauses until half are answered.
 pub const TUNNEL_BYTES_MAX: usize = 4 << 20;

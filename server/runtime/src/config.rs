@@ -28,6 +28,8 @@ pub struct Config {
     pub io: Io,
     /// Spin this long for work before a core sleeps.
     pub poll_us: u32,
+    /// Whether a core may poll for an event that it expects. `poll_us` applies in any case.
+    pub may_poll: bool,
     /// Seconds of silence before TCP probes a client, 0 for never.
     pub keepalive_s: u32,
     /// The number of clients to reserve descriptors for.
@@ -79,6 +81,7 @@ impl Default for Config {
             cores: None,
             io: Io::default(),
             poll_us: 0,
+            may_poll: true,
             keepalive_s: 300,
             clients_max: 10_000,
             log: None,

@@ -168,10 +168,6 @@ pub(crate) const NODE_TICKET_S: u32 = 3600;
 /// How long a session waits for its socket to reach another core: far beyond the longest turn.
 pub(crate) const PARKED_NS_MAX: u64 = 10_000_000_000;
 
-/// How long a core polls for a write, a forwarded command or a quorum. Leaving a deep sleep state
-/// takes a processor up to 290 µs.
-pub const AWAITED_POLL_NS: u64 = 100_000;
-
 /// How long a core runs the turns of sleeping cores before it returns to its own. A light turn
 /// takes 2 to 10 µs, and a round over two shards has about eight.
 pub(crate) const STAND_IN_NS_MAX: u64 = 200_000;

@@ -71,6 +71,12 @@ impl Topology {
         self.quota
     }
 
+    /// Whether so many cores may poll. If they could exhaust a quota, all threads would be stopped
+    /// until its period ends.
+    pub fn has_time_to_poll(&self, cores: usize) -> bool {
+        self.quota.is_none_or(|quota| quota > cores as f64 || quota >= self.cpus.len() as f64)
+    }
+
     /// The default of `cores`. A directory keeps its `earlier_cores`, as far as there are CPUs.
     pub fn default_cores(&self, earlier_cores: usize) -> usize {
         let usable = self.quota.map_or(self.cpus.len(), |quota| quota as usize);

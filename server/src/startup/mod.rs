@@ -74,6 +74,7 @@ use runtime::host::ExitState;
 use runtime::signals::Signals;
 use runtime::socket::Listening;
 use runtime::threads::provide_descriptors;
+use runtime::topology::Topology;
 use runtime::{Io, LogConfig};
 use server_core::core::{Core, CoreStart};
 use storage::archive::copies;
@@ -623,6 +624,7 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
         cores: Some(config.cores),
         io: config.io.unwrap_or_default(),
         poll_us: config.poll_us,
+        may_poll: Topology::of_this_process().is_ok_and(|it| it.has_time_to_poll(config.cores)),
         keepalive_s: config.tcp_keepalive_s,
         clients_max: config.maxclients as u32,
         log,

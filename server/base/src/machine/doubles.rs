@@ -219,8 +219,8 @@ impl<M: SimpleMachine> Machine for M {
         None
     }
 
-    fn awaits_prompt_event(&self) -> bool {
-        false
+    fn awaited_poll_ns(&self) -> u64 {
+        0
     }
 
     fn next_request_due_ns(&self) -> Option<u64> {

@@ -215,9 +215,9 @@ pub trait Machine {
         outputs: &mut Vec<Output<Self::Message, Self::LogOperation>>,
     ) -> Option<u64>;
 
-    /// Whether requests wait for something so near that sleeping would add much to it. The runtime
-    /// may then poll.
-    fn awaits_prompt_event(&self) -> bool;
+    /// How long the runtime may poll, because requests wait for something so near that sleeping
+    /// would add much to it. 0 if they do not.
+    fn awaited_poll_ns(&self) -> u64;
 
     /// The monotonic time by which a client's next request will probably have arrived, if recent
     /// ones have followed their replies closely. The runtime may poll until then.

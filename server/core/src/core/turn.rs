@@ -199,8 +199,9 @@ impl Machine for Core {
     }
 
     #[inline]
-    fn awaits_prompt_event(&self) -> bool {
-        self.context.config.polls && self.awaits_log_or_core()
+    fn awaited_poll_ns(&self) -> u64 {
+        let is_awaited = self.context.config.polls && self.awaits_log_or_core();
+        if is_awaited { self.store.scheduler.poll_ns() } else { 0 }
     }
 
     #[inline]

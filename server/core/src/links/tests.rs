@@ -12,7 +12,7 @@ use net::{Net, address_of};
 use replication::ids::ShardId;
 use replication::link::LINK_BYTES_MAX;
 use replication::link::frame::{Frame, FrameWriter};
-use replication::link::hello::{DirectoryId, FIRST_BYTES, Notice};
+use replication::link::hello::{DirectoryId, Notice};
 use replication::link::join_protocol::JoinResponse;
 use replication::link::start::StartId;
 use replication::version::{UnsupportedVersion, Version, Versions};

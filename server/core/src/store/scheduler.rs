@@ -4,6 +4,7 @@
 //! Invariant: journaled records reach the core's own log within `JOURNAL_FLUSH_NS`, whatever
 //! happens to the journal. So no core depends on another for its progress.
 
+use base::limits::{AWAITED_POLL_NS, WRITE_POLL_NS_MAX};
 use std::sync::Arc;
 
 use base::directory::orders::StorageOperation;
@@ -12,7 +13,7 @@ use base::machine::io::{OsError, Output};
 use replication::ids::Lsn;
 use replication::log::device::{Device, DeviceState, JournalStep};
 use replication::log::journal::RecordRange;
-use replication::log::limits::STALL_NS_MIN;
+use replication::log::limits::{SHORT_WRITE_BYTES_MAX, STALL_NS_MIN};
 use replication::log::{BlockBuffer, LogOperation, LogWriter};
 
 use crate::context::Context;
@@ -22,15 +23,17 @@ use crate::mesh::message::Message;
 pub(crate) struct LogScheduler {
     /// `None` until the first write.
     device: Option<Option<Arc<Device>>>,
-    /// The write to the own log that is being timed, and its start.
-    timed_write: Option<(u64, u64)>,
+    /// The write to the own log that is being timed.
+    timed_write: Option<TimedWrite>,
+    /// The device's usual latency, as of this core's last report.
+    usual_latency_ns: u64,
     /// That write keeps the journal waiting.
     is_lone_writer: bool,
     /// On a fast device: the shortest latency since the last report, and the next report's time.
     fastest_ns: Option<u64>,
     next_report_ns: u64,
-    /// The journal writes that this core has started, and when.
-    journal_writes: Vec<(u64, u64)>,
+    /// The journal writes that this core has started.
+    journal_writes: Vec<TimedWrite>,
     /// When this core must look at the journal again.
     journal_due_ns: Option<u64>,
     /// When the journaled records must go to the own log.
@@ -45,6 +48,35 @@ pub(crate) struct LogScheduler {
     /// The core whose thread runs this turn for this sleeping core. It starts the journal's write,
     /// which saves a wake-up, and lets all parts of a transaction share that write (ADR 107).
     stand_in: Option<u16>,
+}
+
+#[derive(Clone, Copy)]
+struct TimedWrite {
+    id: u64,
+    began_ns: u64,
+    is_short: bool,
+}
+
+impl TimedWrite {
+    /// A write is timed from here, since the turn's own work is no part of its latency. A
+    /// simulator's clock may not run within a turn.
+    fn begin(context: &Context, id: u64, buffer: &BlockBuffer) -> TimedWrite {
+        let began_ns = context.host.monotonic_ns().max(context.now.mono_ns);
+        TimedWrite { id, began_ns, is_short: buffer.len() <= SHORT_WRITE_BYTES_MAX }
+    }
+
+    fn latency_ns(self, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(self.began_ns)
+    }
+
+    /// Tells the device of the write's end. Returns the device's usual latency.
+    fn report(self, device: &Device, state: &mut DeviceState, now_ns: u64) -> u64 {
+        if self.is_short {
+            state.on_short_write(self.latency_ns(now_ns));
+        }
+        device.record_latency(state, now_ns, self.latency_ns(now_ns));
+        state.usual_latency_ns()
+    }
 }
 
 /// Where the unsent records go.
@@ -79,6 +111,22 @@ impl LogScheduler {
     /// Whether new records may leave in another core's write. True before this core's first write.
     pub(crate) fn may_use_journal(&self) -> bool {
         self.device.as_ref().is_none_or(|device| device.as_ref().is_some_and(|it| it.is_limited()))
+    }
+
+    /// How long it pays to poll for a reply that is awaited. Most writes end within twice the
+    /// lower quartile of their latencies.
+    #[inline]
+    pub(crate) fn poll_ns(&self) -> u64 {
+        match 2 * self.usual_latency_ns {
+            write_ns @ AWAITED_POLL_NS..=WRITE_POLL_NS_MAX if self.has_write_in_flight() => {
+                write_ns
+            }
+            _ => AWAITED_POLL_NS,
+        }
+    }
+
+    fn has_write_in_flight(&self) -> bool {
+        self.timed_write.is_some() || self.depends_on_journal()
     }
 
     pub(crate) fn set_stand_in(&mut self, core: Option<u16>) {
@@ -123,8 +171,8 @@ impl LogScheduler {
     ) -> Lsn {
         let device = self.device.iter().flatten().next().expect("a device has started the write");
         let (now_ns, mut state) = (context.now.mono_ns, device.lock());
-        for (_, began_ns) in self.journal_writes.extract_if(.., |write| write.0 == id) {
-            device.record_latency(&mut state, now_ns, now_ns.saturating_sub(began_ns));
+        for write in self.journal_writes.extract_if(.., |write| write.id == id) {
+            self.usual_latency_ns = write.report(device, &mut state, now_ns);
         }
         match result {
             Ok(()) => state.on_journal_written((id, buffer), now_ns, &mut self.durable_ranges),
@@ -157,20 +205,19 @@ impl LogScheduler {
     fn schedule(&mut self, context: &mut Context, log: &mut LogWriter, needs_own_log: bool) {
         let device = self.device.take().unwrap_or_else(|| context.host.log_device());
         let now_ns = context.now.mono_ns;
-        let ended = self.timed_write.take_if(|(id, _)| *id <= log.ended_writes());
-        let latency_ns = ended.map(|(_, began_ns)| now_ns.saturating_sub(began_ns));
+        let ended = self.timed_write.take_if(|write| write.id <= log.ended_writes());
         match device.as_deref() {
             Some(device)
                 if device.schedules(log.unsent_bytes())
                     || self.is_sharing()
                     || self.is_lone_writer =>
             {
-                self.schedule_shared(context, log, device, latency_ns, needs_own_log);
+                self.schedule_shared(context, log, device, ended, needs_own_log);
                 self.watch_oldest_write(device, now_ns);
             }
             device => {
-                if let Some((device, latency_ns)) = device.zip(latency_ns) {
-                    self.report_latency(device, now_ns, latency_ns);
+                if let Some((device, write)) = device.zip(ended) {
+                    self.report_latency(device, now_ns, write);
                 }
                 log.hold_small_writes(false);
                 self.start_own_writes(context, log, |_| {});
@@ -182,7 +229,8 @@ impl LogScheduler {
     /// Tells a stall of the device from a pause of the process, which misses this wake-up.
     fn watch_oldest_write(&mut self, device: &Device, now_ns: u64) {
         let was_due = self.overdue_ns.take().is_some_and(|at_ns| now_ns >= at_ns);
-        let starts = self.timed_write.iter().chain(&self.journal_writes).map(|write| write.1);
+        let starts =
+            self.timed_write.iter().chain(&self.journal_writes).map(|write| write.began_ns);
         let Some(began_ns) = starts.min().filter(|_| device.is_limited()) else { return };
         if now_ns < began_ns + STALL_NS_MIN / 2 {
             self.overdue_ns = Some(began_ns + STALL_NS_MIN / 2);
@@ -192,7 +240,8 @@ impl LogScheduler {
     }
 
     /// On a fast device the cores take its lock only for a stall, and a few times a second.
-    fn report_latency(&mut self, device: &Device, now_ns: u64, latency_ns: u64) {
+    fn report_latency(&mut self, device: &Device, now_ns: u64, write: TimedWrite) {
+        let latency_ns = write.latency_ns(now_ns);
         let fastest_ns = self.fastest_ns.take().map_or(latency_ns, |it| it.min(latency_ns));
         if latency_ns < STALL_NS_MIN && now_ns < self.next_report_ns {
             self.fastest_ns = Some(fastest_ns);
@@ -200,7 +249,7 @@ impl LogScheduler {
         }
         let mut state = device.lock();
         device.record_latency(&mut state, now_ns, fastest_ns);
-        device.record_latency(&mut state, now_ns, latency_ns);
+        self.usual_latency_ns = write.report(device, &mut state, now_ns);
         self.next_report_ns = now_ns + LATENCY_REPORT_NS;
     }
 
@@ -209,13 +258,13 @@ impl LogScheduler {
         context: &mut Context,
         log: &mut LogWriter,
         device: &Device,
-        latency_ns: Option<u64>,
+        ended: Option<TimedWrite>,
         needs_own_log: bool,
     ) {
         let (core, now_ns) = (context.id, context.now.mono_ns);
         let is_flush_due = log.journaled_bytes() > 0 && now_ns >= self.flush_at_ns;
         let needs_own_log = needs_own_log || is_flush_due || !device.schedules(log.unsent_bytes());
-        let has_news = latency_ns.is_some()
+        let has_news = ended.is_some()
             || log.unsent_bytes() > 0
             || self.journal_due_ns.is_some_and(|at_ns| now_ns >= at_ns)
             || self.last_journaled.is_some_and(|lsn| needs_own_log || log.written() >= lsn);
@@ -223,8 +272,8 @@ impl LogScheduler {
             return self.start_own_writes(context, log, |_| {});
         }
         let mut state = device.lock();
-        if let Some(latency_ns) = latency_ns {
-            device.record_latency(&mut state, now_ns, latency_ns);
+        if let Some(write) = ended {
+            self.usual_latency_ns = write.report(device, &mut state, now_ns);
             state.end_lone_write(core, now_ns, log.unsent_bytes());
             self.is_lone_writer = false;
         }
@@ -257,12 +306,14 @@ impl LogScheduler {
         drop(state);
         self.journal_due_ns = None;
         match step {
-            Some(JournalStep::Write(write @ LogOperation::Write { id, .. })) => {
-                self.journal_writes.push((id, current_ns(context)));
+            Some(JournalStep::Write(write)) => {
+                if let LogOperation::Write { id, buffer, .. } = &write {
+                    self.journal_writes.push(TimedWrite::begin(context, *id, buffer));
+                }
                 context.outputs.push(Output::Log(StorageOperation::Log(write)));
             }
             Some(JournalStep::WakeAt(at_ns)) => self.journal_due_ns = Some(at_ns),
-            _ => {}
+            None => {}
         }
     }
 
@@ -304,17 +355,11 @@ impl LogScheduler {
         mut on_write: impl FnMut(u64),
     ) {
         while let Some(operation) = log.poll_operation() {
-            if let LogOperation::Write { id, .. } = operation {
-                self.timed_write.get_or_insert_with(|| (id, current_ns(context)));
+            if let LogOperation::Write { id, buffer, .. } = &operation {
+                self.timed_write.get_or_insert_with(|| TimedWrite::begin(context, *id, buffer));
                 on_write(context.now.mono_ns);
             }
             context.outputs.push(Output::Log(StorageOperation::Log(operation)));
         }
     }
-}
-
-/// A write is timed from here, since the turn's own work is no part of its latency. A simulator's
-/// clock may not run within a turn.
-fn current_ns(context: &Context) -> u64 {
-    context.host.monotonic_ns().max(context.now.mono_ns)
 }

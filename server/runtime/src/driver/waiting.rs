@@ -3,7 +3,7 @@
 
 use super::{Driver, Drives};
 use crate::error::RuntimeError;
-use crate::limits::{AWAITED_POLL_NS, OUTBOX_RETRY_NS};
+use crate::limits::OUTBOX_RETRY_NS;
 use crate::timer::{self, Wait};
 
 impl<M: Drives> Driver<M> {
@@ -19,7 +19,7 @@ impl<M: Drives> Driver<M> {
         if wait == Wait::No {
             return self.enter(Wait::No);
         }
-        if self.poll_ns > 0 || !self.contention.is_shared() {
+        if self.poll_ns > 0 || self.may_poll && !self.contention.is_shared() {
             match self.poll()? {
                 Some(true) => return Ok(()),
                 Some(false) => wait = self.choose_wait(),
@@ -90,9 +90,10 @@ impl<M: Drives> Driver<M> {
     /// or `None` if this core has not polled.
     fn poll(&mut self) -> Result<Option<bool>, RuntimeError> {
         let machine = &self.state.machine;
-        let is_awaited = machine.awaits_prompt_event() && self.poll_backoff.takes_turn();
+        let awaited_ns = machine.awaited_poll_ns();
+        let is_awaited = awaited_ns > 0 && self.poll_backoff.takes_turn();
         let mut limit_ns = match self.poll_ns {
-            0 if is_awaited => AWAITED_POLL_NS,
+            0 if is_awaited => awaited_ns,
             poll_ns => poll_ns,
         };
         if let Some(until_ns) = machine.next_request_due_ns().filter(|_| self.poll_ns == 0) {

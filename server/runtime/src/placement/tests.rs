@@ -103,3 +103,19 @@ fn listed_cpus_must_be_allowed_and_enough() {
     assert!(Placement::plan(&topology, 1, &[8]).unwrap_err().contains("only 0-7"));
     assert!(Placement::plan(&topology, 3, &[1, 2]).unwrap_err().contains("lists only 2"));
 }
+
+#[test]
+fn cores_poll_only_if_they_cannot_exhaust_a_quota() {
+    for (limit, cpus, cores, expected) in [
+        ("max 100000", "0-7", 8, true),
+        ("400000 100000", "0-7", 3, true),
+        ("200000 100000", "0-7", 2, false),
+        ("50000 100000", "0-7", 1, false),
+        ("200000 100000", "0-1", 2, true),
+    ] {
+        let root = two_sockets();
+        write(root.path(), "proc/self/cgroup", "0::/");
+        write(root.path(), "sys/fs/cgroup/cpu.max", limit);
+        assert_eq!(topology(&root, cpus).has_time_to_poll(cores), expected, "{limit} {cpus}");
+    }
+}

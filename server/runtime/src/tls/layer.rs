@@ -120,8 +120,8 @@ impl<M: Machine> Machine for Layer<M> {
     }
 
     #[inline]
-    fn awaits_prompt_event(&self) -> bool {
-        self.machine.awaits_prompt_event()
+    fn awaited_poll_ns(&self) -> u64 {
+        self.machine.awaited_poll_ns()
     }
 
     #[inline]

@@ -123,8 +123,8 @@ impl<M: Machine> Machine for NodeLayer<M> {
     }
 
     #[inline]
-    fn awaits_prompt_event(&self) -> bool {
-        self.machine.awaits_prompt_event()
+    fn awaited_poll_ns(&self) -> u64 {
+        self.machine.awaited_poll_ns()
     }
 
     #[inline]
