@@ -343,6 +343,18 @@ impl LinkError {
 impl LinkError {
     fn fmt_version_error(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
+            // The cluster may still have that binary's version, and may be served by it.
+            LinkError::CannotApply { node, error }
+                if error.applied.most < Version::OLDEST_SERVED =>
+            {
+                write!(
+                    f,
+                    "the binary of node {node} supports the cluster versions {}, so this node has no \
+                 link with it. {}",
+                    error.applied,
+                    error.remedy("there")
+                )
+            }
             LinkError::CannotApply { node, error } => write!(
                 f,
                 "the cluster has version {}, and the binary of node {node} supports {}: node \

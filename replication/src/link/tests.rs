@@ -140,9 +140,9 @@ fn programs_that_apply_the_clusters_version_agree() {
     // A node that has not seen the raise yet.
     let behind = Hello { applied: range(1, 2), ..one };
     assert!(raised.agree(&behind).is_ok() && behind.agree(&raised).is_ok());
-    let text = LinkError::CannotApply { node: 1, error }.to_string();
-    assert!(text.contains("node 1 supports 1 to 1: node 1 is excluded."), "{text}");
-    assert!(text.ends_with("Start a binary that supports 2 there"), "{text}");
+    let text = LinkError::CannotApply { node: 1, error: not_applied(12, 1, 11) }.to_string();
+    assert!(text.contains("node 1 supports 1 to 11: node 1 is excluded."), "{text}");
+    assert!(text.ends_with("Start a binary that supports 12 there"), "{text}");
 }
 
 /// A hello may arrive in fragments. An older one is recognized from its prefix, and a newer one's

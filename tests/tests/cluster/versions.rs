@@ -118,9 +118,8 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
     assert_eq!(Hello::decode(&answer).unwrap().version, NEWEST);
     assert_eq!(stream.read(&mut answer).unwrap(), 0, "it is closed then");
     let what = format!(
-        "the cluster has version {NEWEST}, and the binary of node {} supports 1 to 10: \
-         node {} is excluded. A rolling upgrade must begin at release 0.6.0. Stop all nodes",
-        other + 1,
+        "the binary of node {} supports the cluster versions 1 to 10, so this node has no link \
+         with it. A rolling upgrade must begin at release 0.6.0. Stop all nodes",
         other + 1
     );
     let said = cluster.servers[leader].as_ref().unwrap().await_line(&what, WAIT_MAX);

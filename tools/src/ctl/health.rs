@@ -1,6 +1,7 @@
 //! Judges a node by its INFO. `status`, `can-stop` and the console all act on these findings.
 
 use base::machine::host::RestartObstacle;
+use replication::version::Version;
 
 use super::cluster;
 use super::members::node_of;
@@ -12,6 +13,8 @@ const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
 pub(super) enum Problem {
     /// The node or its cluster has no leader with a majority, or is still starting.
     NotServing,
+    /// The node was upgraded before its cluster had the version that a rolling upgrade needs.
+    UpgradedTooEarly,
     WritesRefused,
     CheckpointsFail,
     RestartWouldFail,
@@ -60,7 +63,7 @@ impl Problem {
         match self {
             NotServing | WritesRefused | CheckpointsFail | RestartWouldFail | RehearsalFailed
             | ArchiveFails | ArchiveAwaitsBase | ArchiveBehind | StandbyUnhealthy
-            | FarOverMemoryLimit | ValuesUnreadable => Severity::Failure,
+            | FarOverMemoryLimit | ValuesUnreadable | UpgradedTooEarly => Severity::Failure,
             NearlyOutOfMemory
             | NearlyOutOfDisk
             | VolatileDisk
@@ -94,7 +97,11 @@ pub(crate) fn node_findings(info: &Info) -> Vec<Finding> {
     };
     let is_unwell = cluster::standing(info.fields()).is_some_and(|state| !state.is_well);
     add(is_unwell, Problem::NotServing, "it knows of no leader with a majority");
-    add(info.text("quoring_waits_for").is_ok(), Problem::NotServing, text("quoring_waits_for"));
+    let is_unraised = info
+        .number("quoring_cluster_version")
+        .is_ok_and(|version| version < u64::from(Version::OLDEST_SERVED.0));
+    let problem = if is_unraised { Problem::UpgradedTooEarly } else { Problem::NotServing };
+    add(info.text("quoring_waits_for").is_ok(), problem, text("quoring_waits_for"));
     for obstacle in RestartObstacle::ALL {
         let is_found = text("quoring_restart_obstacle") == obstacle.name();
         add(is_found, Problem::RestartWouldFail, obstacle.advice());
@@ -331,6 +338,9 @@ mod tests {
             ("busy_shards:0", &[][..]),
             ("busy_shards:2", &[WritesRefused]),
             ("quoring_node:1 quoring_leader:0", &[NotServing]),
+            ("quoring_cluster_version:10", &[]),
+            ("quoring_cluster_version:10 quoring_waits_for:raise", &[UpgradedTooEarly]),
+            ("quoring_cluster_version:11 quoring_waits_for:leader", &[NotServing]),
             ("quoring_restart_obstacle:none", &[]),
             ("quoring_restart_obstacle:encryption_key", &[RestartWouldFail]),
             ("disk_available_bytes:5 used_memory_dataset:6", &[NearlyOutOfDisk]),

@@ -200,12 +200,12 @@ fn is_drained(nodes: &str, node: u64) -> bool {
     has_duty(nodes, node, "drained") && leader.is_some_and(|line| is_gone(line, node))
 }
 
-/// Raises the cluster to `version`, or to the newest that any node supports. The number is always
+/// Raises the cluster to `version`, or to the one that [`next_version`] chooses. The number is always
 /// sent: a leader on an older release would use its own newest, and reply OK.
 pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write) -> Result<bool> {
     let version = match version {
         Some(version) => version,
-        None => newest_version(&command(server, &["NODES"])?).unwrap_or(Version::NEWEST.0),
+        None => next_version(&command(server, &["NODES"])?).unwrap_or(Version::NEWEST.0),
     };
     let wanted = format!("cluster version={version}");
     let is_done = |nodes: &str| nodes.lines().any(|line| line == wanted);
@@ -245,7 +245,13 @@ pub(super) fn print_settings(server: &Server, out: &mut impl Write) -> Result<bo
     Ok(!differences.lines().any(|line| line.starts_with("unmet: ")))
 }
 
-fn newest_version(nodes: &str) -> Option<u16> {
+/// The newest version that any node supports. A cluster that an upgrade has yet to begin from is
+/// raised only that far, since its nodes of the previous release support no more.
+fn next_version(nodes: &str) -> Option<u16> {
+    let current = nodes.lines().find_map(|line| line.strip_prefix("cluster version="));
+    if current?.parse::<u16>().ok()? < Version::OLDEST_SERVED.0 {
+        return Some(Version::OLDEST_SERVED.0);
+    }
     let ranges = nodes.split_whitespace().filter_map(|field| field.strip_prefix("applies="));
     ranges.filter_map(|range| range.rsplit('-').next()?.parse().ok()).max()
 }
@@ -358,9 +364,10 @@ pub fn adopt_moved(directory: &Path, is_confirmed: bool, out: &mut impl Write) -
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_newest_version_may_be_that_of_a_follower() {
-        let nodes = "leads=yes applies=1-2\r\nleads=no applies=1-3\r\nleads=no applies=unknown\r\n";
-        assert_eq!(super::newest_version(nodes), Some(3));
+    fn the_next_version_may_be_that_of_a_follower_but_skips_no_release() {
+        let nodes = "leads=yes applies=1-11\r\nleads=no applies=1-12\r\napplies=unknown\r\n";
+        let next = |current| super::next_version(&format!("{nodes}cluster version={current}\r\n"));
+        assert_eq!([next(10), next(11), next(12)], [Some(11), Some(12), Some(12)]);
     }
 
     #[test]

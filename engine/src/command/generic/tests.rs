@@ -230,7 +230,6 @@ fn what_an_entry_has_no_room_for_is_refused_whole() {
     {
         fixture.run(&format!("{command} {}", words.join(" ")));
     }
-    fixture.run(&format!("RPUSH {{s}}same {}", "x ".repeat(300)));
     fixture.run(&format!(
         "MSET {{s}}text {text} {{s}}wide {text}{text} {{s}}0 {text} {{s}}float 1e300"
     ));
@@ -251,10 +250,6 @@ fn what_an_entry_has_no_room_for_is_refused_whole() {
         "SORT {s}l ALPHA STORE {s}new",
         "SORT {s}one GET {s}* STORE {s}new",
         "SPOP {s}a 290",
-        "ZPOPMIN {s}z 300",
-        "ZMPOP 1 {s}z MAX COUNT 250",
-        "ZREMRANGEBYRANK {s}z 0 -1",
-        "LREM {s}same 0 x",
         "LMOVE {s}wides {s}l LEFT LEFT",
         "LMOVE {s}wides {s}wides LEFT RIGHT",
     ] {

@@ -3,7 +3,14 @@
 pub fn toml_fault(text: &str, error: &toml::de::Error) -> String {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
     let number = before.matches('\n').count() + 1;
-    let value = text.lines().nth(number - 1).and_then(|line| line.split_once('='));
+    let line = text.lines().nth(number - 1).unwrap_or_default();
+    // Web pages and word processors replace spaces and quotes.
+    let mut unquoted = line.chars().take_while(|sign| !"\"'#".contains(*sign));
+    let is_typographic = |sign: &char| !sign.is_ascii() && !sign.is_alphanumeric();
+    if let Some(code) = unquoted.find(is_typographic).map(u32::from) {
+        return format!("line {number}: U+{code:04X} is not a plain space or quote");
+    }
+    let value = line.split_once('=');
     // Such as `sync`, `4gb` or `0-3`.
     let is_bare = value
         .map(|(_, it)| it.trim())
@@ -35,6 +42,14 @@ mod tests {
             let text = format!("setting = {word}");
             let fault = toml_fault(&text, &text.parse::<toml::Table>().unwrap_err());
             assert!(fault.contains("must be quoted"), "{word}: {fault}");
+        }
+    }
+
+    #[test]
+    fn typographic_spaces_and_quotes_are_named() {
+        for (text, code) in [("a =\u{a0}\"b\"", "U+00A0"), ("a = \u{201c}b\u{201d}", "U+201C")] {
+            let fault = toml_fault(text, &text.parse::<toml::Table>().unwrap_err());
+            assert_eq!(fault, format!("line 1: {code} is not a plain space or quote"));
         }
     }
 

@@ -18,7 +18,8 @@ use crate::context::Context;
 
 /// Why a follower serves no client. A leader of release 0.6.0 does not raise the version by itself.
 pub(crate) const NOT_RAISED: &str = "the cluster's version is below 11. A leader of this release \
-    raises it; under a leader of release 0.6.0, run quoring-ctl raise-version";
+    raises it, once a majority is up. If release 0.6.0 leads, run quoring-ctl raise-version at \
+    that leader";
 
 /// The cluster version that added settings for the whole cluster.
 const CLUSTER_SETTINGS: Version = Version(8);

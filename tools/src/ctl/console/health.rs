@@ -227,6 +227,7 @@ impl Health {
         for finding in health::node_findings(info) {
             let (what, action) = match finding.problem {
                 Problem::WritesRefused => ("takes no writes", "status"),
+                Problem::UpgradedTooEarly if has_leaders => ("serves no clients", "nodes"),
                 Problem::CheckpointsFail => ("cannot write checkpoints", "status"),
                 Problem::RestartWouldFail => ("could not start again", "status"),
                 Problem::ValuesUnreadable => ("cannot read some values", "status"),
@@ -247,7 +248,9 @@ impl Health {
                 _ => continue,
             };
             let level = match finding.problem {
-                Problem::RestartWouldFail | Problem::FarOverMemoryLimit => Bad,
+                Problem::RestartWouldFail
+                | Problem::FarOverMemoryLimit
+                | Problem::UpgradedTooEarly => Bad,
                 Problem::WritesRefused | Problem::ValuesUnreadable if leads => Bad,
                 problem if problem.severity() == Severity::Notice => Note,
                 _ => Warn,

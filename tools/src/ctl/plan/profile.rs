@@ -272,7 +272,10 @@ impl Profile {
     }
 
     fn password(&self) -> Result<Option<String>> {
-        self.password_file.as_deref().map(files::read).transpose()
+        let Some(path) = &self.password_file else { return Ok(None) };
+        let password = files::read(path)?;
+        ensure!(!password.is_empty(), "the profile's password file {} is empty", path.display());
+        Ok(Some(password))
     }
 
     /// The variables that must not contradict the caller's.
