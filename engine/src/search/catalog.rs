@@ -27,7 +27,7 @@ pub(crate) const UNKNOWN_TO_DROP: &str = "Unknown Index name";
 #[derive(Default)]
 pub struct Catalog {
     pub(crate) table: Table,
-    schemas: BTreeMap<Vec<u8>, Arc<Schema>>,
+    schemas: BTreeMap<Bytes, Arc<Schema>>,
     pub(super) prefixes: Arc<Prefixes>,
 }
 
@@ -41,8 +41,9 @@ pub(super) struct Prefixes {
 }
 
 impl Prefixes {
-    fn of<'a>(schemas: impl Iterator<Item = &'a Arc<Schema>>) -> Prefixes {
-        let (mut indexes, mut lengths) = (HashMap::<_, SmallVec<_>>::new(), BTreeSet::new());
+    fn of<'a>(schemas: impl ExactSizeIterator<Item = &'a Arc<Schema>>) -> Prefixes {
+        let (mut indexes, mut lengths) =
+            (HashMap::<_, SmallVec<_>>::with_capacity(schemas.len()), BTreeSet::new());
         for (at, schema) in schemas.enumerate() {
             for prefix in &schema.prefixes {
                 indexes.entry(prefix[..].into()).or_default().push(at);
@@ -75,12 +76,15 @@ impl Catalog {
     pub fn updated(&self, records: &Records) -> Option<Catalog> {
         let table =
             Some(records.table(Section::Indexes)).filter(|it| !Arc::ptr_eq(it, &self.table))?;
-        let schemas = of_kind(table, INDEX).filter_map(|(name, record)| {
-            let known = self.schemas.get(name).filter(|it| it.record == record).cloned();
-            let parse = || Schema::parse(name, &Schema::arguments_of(record)).ok().map(Arc::new);
-            Some((name.into(), known.or_else(parse)?))
-        });
-        let schemas: BTreeMap<_, _> = schemas.collect();
+        let mut schemas = self.schemas.clone();
+        for (name, _) in of_kind(self.table.difference(table), INDEX) {
+            schemas.remove(name);
+        }
+        for (name, record) in of_kind(table.difference(&self.table), INDEX) {
+            if let Ok(schema) = Schema::parse(name, &Schema::arguments_of(record)) {
+                schemas.insert(name.into(), Arc::new(schema));
+            }
+        }
         Some(Catalog {
             prefixes: Prefixes::of(schemas.values()).into(),
             schemas,
@@ -94,7 +98,7 @@ impl Catalog {
 
     /// Each alias, with the name of its index.
     pub(crate) fn aliases(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        of_kind(&self.table, ALIAS)
+        of_kind(self.table.iter(), ALIAS)
     }
 
     /// By name or alias.
@@ -115,7 +119,7 @@ impl Catalog {
     }
 
     pub fn contains(&self, schema: &Schema) -> bool {
-        self.schemas.get(&schema.name).is_some_and(|it| it.id == schema.id)
+        self.schemas.get(&schema.name[..]).is_some_and(|it| it.id == schema.id)
     }
 
     /// Parses a query of a client of database `db`. Its default dialect is 1.
@@ -169,11 +173,13 @@ impl Catalog {
     /// The commands that create the indexes, aliases, synonyms and dictionaries of `records`.
     pub fn commands(records: &Records) -> Vec<Vec<&[u8]>> {
         let table = records.table(Section::Indexes);
-        let indexes = of_kind(table, INDEX).map(|(name, record)| {
+        let indexes = of_kind(table.iter(), INDEX).map(|(name, record)| {
             [vec![b"FT.CREATE", name], Schema::arguments_of(record)].concat()
         });
         indexes
-            .chain(of_kind(table, ALIAS).map(|(alias, name)| vec![b"FT.ALIASADD", alias, name]))
+            .chain(
+                of_kind(table.iter(), ALIAS).map(|(alias, name)| vec![b"FT.ALIASADD", alias, name]),
+            )
             .chain(lexicon::commands(table))
             .collect()
     }
@@ -239,7 +245,7 @@ fn edits(table: &Table, command: &str, name: &[u8], words: &[&[u8]]) -> search::
     let exists = |kind, name| table.contains_key(&edit(kind, name, None).0);
     let refusal = match (command, words) {
         ("ft.create", _) if resolve(table, name).is_some() => "Index already exists",
-        ("ft.create", _) if of_kind(table, INDEX).count() >= INDEXES_MAX => {
+        ("ft.create", _) if of_kind(table.iter(), INDEX).count() >= INDEXES_MAX => {
             &format!("A database is limited to {INDEXES_MAX} indexes")
         }
         ("ft.create", _) => return define(name, words),
@@ -286,7 +292,7 @@ fn edits(table: &Table, command: &str, name: &[u8], words: &[&[u8]]) -> search::
 
 /// Removes an index, with its aliases and synonyms.
 pub(crate) fn removal(table: &Table, name: &[u8]) -> Vec<Edit> {
-    let aliases = of_kind(table, ALIAS).filter(|(_, index)| *index == name);
+    let aliases = of_kind(table.iter(), ALIAS).filter(|(_, index)| *index == name);
     let sets = [GROUPS_BY_WORD, WORDS_BY_GROUP].map(|kind| PairSet { table, kind, owner: name });
     let synonyms = sets.into_iter().flat_map(PairSet::parts).map(|(name, _)| (name, None));
     let aliases = aliases.map(|(alias, _)| edit(ALIAS, alias, None));
@@ -324,8 +330,12 @@ pub(super) fn record_of<'a>(table: &'a Table, index: &[u8]) -> Option<&'a Bytes>
     table.get(&edit(INDEX, index, None).0)
 }
 
-fn of_kind(table: &Table, kind: u8) -> impl Iterator<Item = (&[u8], &[u8])> {
-    table.iter().filter_map(move |(name, value)| Some((name.strip_prefix(&[kind])?, &**value)))
+fn of_kind<'a>(
+    records: impl Iterator<Item = (&'a Bytes, &'a Bytes)>,
+    kind: u8,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    let records = records.filter(move |(name, _)| name.first() == Some(&kind));
+    records.map(|(name, value)| (&name[1..], &**value))
 }
 
 fn edit(kind: u8, name: &[u8], value: Option<&[u8]>) -> Edit {
