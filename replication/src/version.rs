@@ -112,7 +112,7 @@ impl UnsupportedVersion {
     pub fn remedy(&self, location: &str) -> String {
         if self.applied.most < Version::OLDEST_SERVED {
             return "A rolling upgrade must begin at release 0.6.0. Stop all nodes that run an \
-                    earlier release, and start them with this one"
+                    earlier release, and start them with the new release"
                 .into();
         }
         format!("Start a binary that supports {} {location}", self.version)

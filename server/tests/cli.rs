@@ -150,7 +150,8 @@ fn other_formats_are_refused() {
 
     let node = directory.path().join("node.toml");
     let text = std::fs::read_to_string(&node).unwrap();
-    std::fs::write(&node, text.replace("format = 4", "format = 99")).unwrap();
+    let format = text.lines().find(|line| line.starts_with("format = ")).unwrap();
+    std::fs::write(&node, text.replace(format, "format = 99")).unwrap();
     let said = refuses(directory.path());
     assert!(said.contains("node.toml") && said.contains("format 99"), "{said}");
     std::fs::write(&node, text).unwrap();

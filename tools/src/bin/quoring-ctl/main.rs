@@ -214,7 +214,7 @@ enum Action {
     },
     /// Raise the cluster version after upgrading all nodes; irreversible
     RaiseVersion {
-        /// Target version [default: the newest that the leader supports]
+        /// Target version [default: the newest that a node supports, or 11 from below that]
         version: Option<u16>,
         #[command(flatten)]
         at: ServerFlags,
