@@ -82,17 +82,17 @@ struct Lengths {
 impl Lengths {
     fn new(a: &[u8], b: &[u8]) -> Lengths {
         let width = b.len() + 1;
-        let mut lengths = Lengths { cells: vec![0; (a.len() + 1) * width], width };
-        for i in 1..=a.len() {
-            for j in 1..width {
-                lengths.cells[i * width + j] = if a[i - 1] == b[j - 1] {
-                    lengths.at(i - 1, j - 1) + 1
-                } else {
-                    lengths.at(i - 1, j).max(lengths.at(i, j - 1))
-                };
+        let mut cells = vec![0; (a.len() + 1) * width];
+        for (i, of_a) in a.iter().enumerate() {
+            let (above, row) = cells[i * width..].split_at_mut(width);
+            let mut left = 0;
+            // A cell exceeds its neighbours by at most 1, so one maximum covers both cases.
+            for ((cell, pair), of_b) in row[1..].iter_mut().zip(above.windows(2)).zip(b) {
+                left = (pair[0] + u32::from(of_a == of_b)).max(pair[1]).max(left);
+                *cell = left;
             }
         }
-        lengths
+        Lengths { cells, width }
     }
 
     fn at(&self, i: usize, j: usize) -> u32 {

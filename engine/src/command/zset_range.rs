@@ -198,12 +198,11 @@ pub(crate) fn zrangestore(call: &mut Call<'_, '_>) -> CommandResult {
     let query = parse_query(call, Form { by: None, reverse: None, first: 3, stores: true })?;
     let target = call.args.at(1);
     let (limits, hasher) = (call.space.settings.encoding, call.space.shards.hasher());
-    let mut stored = ZSet::new();
-    if let Some(zset) = call.space.zset(call.args.at(2))? {
-        for (member, score) in query.select(zset, &mut call.bound)? {
-            stored.set(member, score, &limits, &hasher);
-        }
-    }
+    let members = match call.space.zset(call.args.at(2))? {
+        Some(zset) => query.select(zset, &mut call.bound)?,
+        None => Vec::new(),
+    };
+    let stored = ZSet::from_distinct(members.into_iter(), &limits, &hasher);
     store(call, target, stored)
 }
 

@@ -12,8 +12,8 @@ use crate::error::{CommandError, CommandResult, SYNTAX, WRONG_TYPE};
 use crate::keyspace::{Entry, Space, ValueRef};
 use crate::limits::LOOKUPS_PER_ELEMENT;
 use crate::number::{parse_f64, parse_i64};
+use crate::value::ZSet;
 use crate::value::set::Member;
-use crate::value::zset::Gathered;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -86,11 +86,8 @@ fn store_combined(call: &mut Call<'_, '_>, operation: Operation, name: &str) -> 
     let options = parse_options(call, 2, operation, name, false)?;
     let result = combine(&call.space, &mut call.bound, operation, &options)?;
     let (limits, hasher) = (call.space.settings.encoding, call.space.shards.hasher());
-    let mut gathered = Gathered::with_room(result.len(), &hasher);
-    for (member, score) in &result {
-        gathered.add(member, *score);
-    }
-    store(call, call.args.at(1), gathered.into_zset(&limits, &hasher))
+    let stored = ZSet::from_distinct(result.into_iter(), &limits, &hasher);
+    store(call, call.args.at(1), stored)
 }
 
 struct Options<'a> {

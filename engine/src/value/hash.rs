@@ -78,8 +78,8 @@ impl Pair {
 }
 
 impl Large {
-    fn new(hasher: &Hasher64) -> Self {
-        Self { table: Table::new(hasher.clone()), pair_bytes: 0, walk: None }
+    fn with_room(len: usize, hasher: &Hasher64) -> Self {
+        Self { table: Table::with_room(hasher.clone(), len), pair_bytes: 0, walk: None }
     }
 
     fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
@@ -141,8 +141,7 @@ impl Hash {
         if len <= limits.hash_max_listpack_entries {
             return Self::new();
         }
-        let table = Table::with_room(hasher.clone(), len);
-        let large = Large { table, pair_bytes: 0, walk: None };
+        let large = Large::with_room(len, hasher);
         Self { repr: Repr::new(Form::B(ThinBox::new(large))) }
     }
 
@@ -301,7 +300,7 @@ impl Hash {
 
     fn convert(&mut self, hasher: &Hasher64) {
         let (Form::A(packed) | Form::C(packed)) = self.repr.get() else { return };
-        let mut large = Large::new(hasher);
+        let mut large = Large::with_room(0, hasher);
         for (field, value) in Pairs(packed).iter() {
             large.set(field, value);
         }
@@ -320,7 +319,8 @@ impl Clone for Hash {
         let repr = match self.repr.get() {
             Form::A(packed) => Form::A(packed.into()),
             Form::B(large) => {
-                let mut copy = Large::new(large.table.hasher());
+                // Entries arrive in the order of their hashes, and would crowd a growing table.
+                let mut copy = Large::with_room(large.table.len(), large.table.hasher());
                 for (field, value) in large.table.iter().map(Pair::parts) {
                     copy.set(field, value);
                 }

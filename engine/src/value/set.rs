@@ -83,8 +83,8 @@ impl Deref for Member<'_> {
 }
 
 impl Large {
-    fn new(hasher: &Hasher64) -> Self {
-        Self { table: Table::new(hasher.clone()), member_bytes: 0, walk: None }
+    fn with_room(len: usize, hasher: &Hasher64) -> Self {
+        Self { table: Table::with_room(hasher.clone(), len), member_bytes: 0, walk: None }
     }
 
     fn add(&mut self, member: &[u8]) -> bool {
@@ -145,7 +145,7 @@ impl Set {
         } else if len <= limits.set_max_listpack_entries {
             Form::B(Packed::new())
         } else {
-            Form::C(ThinBox::new(Large::new(hasher)))
+            Form::C(ThinBox::new(Large::with_room(0, hasher)))
         };
         Self { repr: Repr::new(form) }
     }
@@ -155,8 +155,7 @@ impl Set {
         if len <= limits.set_max_intset_entries.max(limits.set_max_listpack_entries) {
             return Self::new();
         }
-        let table = Table::with_room(hasher.clone(), len);
-        let large = Large { table, member_bytes: 0, walk: None };
+        let large = Large::with_room(len, hasher);
         Self { repr: Repr::new(Form::C(ThinBox::new(large))) }
     }
 
@@ -374,7 +373,7 @@ impl Set {
     }
 
     fn convert_to_table(&mut self, hasher: &Hasher64) {
-        let mut large = Large::new(hasher);
+        let mut large = Large::with_room(0, hasher);
         for member in self.iter() {
             large.add(&member);
         }
@@ -410,7 +409,7 @@ impl Clone for Set {
             Form::A(integers) => Form::A(integers.to_int_set()),
             Form::B(packed) => Form::B(packed.to_packed()),
             Form::C(large) => {
-                let mut copy = Large::new(large.table.hasher());
+                let mut copy = Large::with_room(large.table.len(), large.table.hasher());
                 large.table.iter().for_each(|member| {
                     copy.add(member);
                 });

@@ -87,11 +87,10 @@ fn search(call: &mut Call<'_, '_>, form: Form) -> CommandResult {
         found.iter().for_each(|found| write_match(&mut call.reply, found, &query));
         return Ok(());
     };
-    let mut result = ZSet::new();
-    for GeoMatch { member, score, distance_m, .. } in found {
-        let score = if query.stores_distance { distance_m / query.unit_m } else { score };
-        result.set(member, score, limits, &hasher);
-    }
+    let members = found.into_iter().map(|GeoMatch { member, score, distance_m, .. }| {
+        (member, if query.stores_distance { distance_m / query.unit_m } else { score })
+    });
+    let result = ZSet::from_distinct(members, limits, &hasher);
     store(call, target, result)
 }
 

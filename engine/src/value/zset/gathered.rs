@@ -1,5 +1,7 @@
 //! Bulk-loads a sorted set from unordered members: sorts once, then builds the tree bottom-up.
 
+use std::ops::Deref;
+
 use super::item::Item;
 use super::large::Large;
 use super::member::Member;
@@ -14,6 +16,21 @@ pub struct Gathered {
     table: Table<Member>,
     items: Vec<Item>,
     member_bytes: usize,
+}
+
+impl ZSet {
+    /// Builds a sorted set from distinct members in any order. No score is NaN.
+    pub(crate) fn from_distinct<M: Deref<Target = [u8]>>(
+        members: impl ExactSizeIterator<Item = (M, f64)>,
+        limits: &EncodingLimits,
+        hasher: &Hasher64,
+    ) -> ZSet {
+        let mut gathered = Gathered::with_room(members.len(), hasher);
+        for (member, score) in members {
+            gathered.add(&member, score);
+        }
+        gathered.into_zset(limits, hasher)
+    }
 }
 
 impl Gathered {
@@ -52,7 +69,10 @@ impl Gathered {
             }
             return zset;
         }
-        let large = Large::from_table(self.table, self.items, self.member_bytes);
-        ZSet { repr: Repr::new(Form::B(ThinBox::new(large))) }
+        ZSet { repr: Repr::new(Form::B(ThinBox::new(self.into_large()))) }
+    }
+
+    pub(super) fn into_large(self) -> Large {
+        Large::from_table(self.table, self.items, self.member_bytes)
     }
 }

@@ -2,6 +2,7 @@
 //! score and member.
 
 use super::super::walk::{Piece, TableWalk};
+use super::Gathered;
 use super::item::Item;
 use super::member::Member;
 use super::tree::Tree;
@@ -154,11 +155,11 @@ impl Large {
 
     /// Inserts in ascending order, which fills the tree's leaves.
     pub(super) fn copy(&self) -> Self {
-        let mut copy = Self::new(self.table.hasher());
+        let mut copy = Gathered::with_room(self.len(), self.table.hasher());
         for item in self.tree.range(0..usize::MAX) {
-            copy.set(item.bytes(), item.score());
+            copy.add(item.bytes(), item.score());
         }
-        copy
+        copy.into_large()
     }
 
     #[cfg(test)]
