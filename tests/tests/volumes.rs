@@ -192,8 +192,7 @@ fn deletions_lead_out_of_a_full_volume() {
 
 /// Runs `quoring-ctl status`. Returns whether the server is healthy, and the output.
 fn status(server: &Server) -> (bool, String) {
-    let port = server.address().port().to_string();
-    ctl(&["status", "--port", &port].map(OsStr::new)).unwrap()
+    ctl(&["status", "--at", &server.address().to_string()].map(OsStr::new)).unwrap()
 }
 
 /// With copy-on-write, every write allocates blocks, so any write can fail.

@@ -300,7 +300,7 @@ fn status_tells_of_a_running_server_and_why_it_cannot() {
     let directory = tempfile::tempdir().unwrap();
     // No other server may get its port after the stop.
     let reserved = Port::reserve().unwrap();
-    let port = reserved.number.to_string();
+    let (port, at) = (reserved.number.to_string(), format!("127.0.0.1:{}", reserved.number));
     let arguments =
         ["--cores", "2", "--requirepass", "secret", "--maxmemory", "1gb", "--port", &port];
     let server = Server::start(directory.path(), &arguments).unwrap();
@@ -308,7 +308,7 @@ fn status_tells_of_a_running_server_and_why_it_cannot() {
     for command in ["AUTH secret", "SET a 1", "SELECT 3", "SET b 1", "SET c 1", "SAVE"] {
         assert_eq!(client.run(command).unwrap(), Value::ok(), "{command}");
     }
-    let (code, text) = ctl(&["status", "--port", &port, "--password", "secret"]);
+    let (code, text) = ctl(&["status", "--at", &at, "--password", "secret"]);
     assert_eq!(code, 0, "{text}");
     let version = format!("version {}", env!("CARGO_PKG_VERSION"));
     let words = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
@@ -330,12 +330,12 @@ fn status_tells_of_a_running_server_and_why_it_cannot() {
     }
     assert!(text.contains("% of 1.0 GiB") && !text.contains("none since the start"), "{text}");
 
-    let (code, text) = ctl(&["status", "--port", &port]);
+    let (code, text) = ctl(&["status", "--at", &at]);
     assert!(code == 2 && text.contains("requires a password"), "{text}");
-    let (code, text) = ctl(&["status", "--port", &port, "--password", "wrong"]);
+    let (code, text) = ctl(&["status", "--at", &at, "--password", "wrong"]);
     assert!(code == 2 && text.contains("WRONGPASS"), "{text}");
     server.stop().unwrap();
-    let (code, text) = ctl(&["status", "--port", &port, "--password", "secret"]);
+    let (code, text) = ctl(&["status", "--at", &at, "--password", "secret"]);
     assert!(code == 2 && text.contains("cannot connect to 127.0.0.1:"), "{text}");
 }
 
@@ -350,10 +350,10 @@ fn the_clusters_version_is_shown_and_raised_no_further_than_programs_apply() {
     let leader = cluster.leader().unwrap();
     (0..3).for_each(|place| cluster.await_links(place).unwrap());
     let address = cluster.servers[leader].as_ref().unwrap().address();
-    let (at, port) = (address.to_string(), address.port().to_string());
+    let at = address.to_string();
     let (code, said) = ctl(&["nodes", "--at", &at]);
     assert!(code == 0 && said.contains("cluster version=12"), "{said}");
-    let (code, said) = ctl(&["status", "--port", &port]);
+    let (code, said) = ctl(&["status", "--at", &at]);
     assert!(
         code == 0 && said.contains("cluster version   12; this program applies 1-12"),
         "{said}"

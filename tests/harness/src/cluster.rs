@@ -372,8 +372,10 @@ impl Cluster {
         let began = Instant::now();
         let mut last = String::new();
         while began.elapsed() < WAIT_TIMEOUT {
-            let mut client = self.servers[index].as_ref().context("it is down")?.client()?;
-            if let Ok(Value::Bulk(text)) = client.run("INFO replication") {
+            let server = self.servers[index].as_ref().context("it is down")?;
+            // The node may be restarting itself for a split.
+            let reply = server.client().and_then(|mut client| client.run("INFO replication"));
+            if let Ok(Value::Bulk(text)) = reply {
                 last = String::from_utf8(text)?;
                 if predicate(&last) {
                     return Ok(());

@@ -12,6 +12,7 @@ use harness::archive::{Archive, COMMITS};
 use harness::cases::check;
 use harness::cluster::STEADY_MS;
 use harness::files::copy;
+use harness::ports::Port;
 use harness::server::{binary, ctl};
 use harness::{Cluster, Value};
 use replication::version::Version;
@@ -193,7 +194,14 @@ fn earlier_cluster_ends_its_pending_split() {
     for_each_release(WITH_LAYOUTS, |commit| {
         let archive = Archive::unpack(&format!("{commit}-layouts")).unwrap();
         let mut cluster = copy_cluster(commit, &archive.path("splitting"));
-        launch(&mut cluster, 0..NODES, Path::new("."));
+        // A node may restart itself for the split, and must then listen on the same port.
+        let ports = [(); NODES].map(|()| Port::reserve().unwrap());
+        for (place, port) in ports.iter().enumerate() {
+            cluster.more.extend(["--port".into(), port.number.to_string()]);
+            cluster.launch_node(place, Command::new(binary().unwrap())).unwrap();
+            cluster.more.truncate(cluster.more.len() - 2);
+        }
+        cluster.await_ready().unwrap();
         await_values(&cluster, "last");
         await_raise(&cluster);
         write_values(&cluster, "new");

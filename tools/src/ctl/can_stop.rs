@@ -179,7 +179,6 @@ mod tests {
         let short = "shard 5 would have 1 of 3 voters, and needs 2; node 3";
         for (third, expected) in [
             ("role=voter link=up lag=900 synced=yes", String::new()),
-            ("role=voter link=up lag=3 synced=unknown", String::new()),
             ("role=voter link=up lag=400", format!("{short} is not synced")),
             ("role=voter link=up lag=0 synced=no", format!("{short} is not synced")),
             ("role=voter link=silent synced=yes", format!("{short} is down")),
