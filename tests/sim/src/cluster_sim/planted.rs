@@ -29,12 +29,12 @@ const LOST_CONFIRMATION: &str = "panic: assertion `left == right` failed|is out 
 planted! {
     5_000;
     GroupAnswersBeforeSync 83 LOST_CONFIRMATION
-    LargeUnfenced 6 WRONG_DATA
+    LargeUnfenced 12 WRONG_DATA
     LargeEntryRepeated 0 NO_PROGRESS
-    LeaseForEver 19 WRONG_DATA
+    LeaseForEver 22 WRONG_DATA
     AnswersUncommitted 2 WRONG_DATA
-    RepliesUnleased 126 WRONG_DATA
-    EffectsKept 46 WRONG_DATA
+    RepliesUnleased 198 WRONG_DATA
+    EffectsKept 101 WRONG_DATA
     AppliesUncommitted 3 WRONG_DATA
     DecidedAhead 7 "which had been decided"
     ServesAtOnce 0 WRONG_DATA
@@ -44,11 +44,11 @@ planted! {
     DirectoriesUnchecked 71 NO_PROGRESS
     TunnelRepeats 242 WRONG_DATA
     WatchForgotten 75 WRONG_DATA
-    LeasesToldKept 306 WRONG_DATA
-    RemovesAnyway 51 NO_PROGRESS
-    ReceivedUnchecked 112 "no valid checkpoint reaches it"
+    LeasesToldKept 355 WRONG_DATA
+    RemovesAnyway 68 NO_PROGRESS
+    ReceivedUnchecked 114 "no valid checkpoint reaches it"
     ServesUnraised 1 "serves at version"
-    VersionsUnchecked 106 "requires version"
+    VersionsUnchecked 215 "requires version"
     CheckpointUnsynced 0 "damaged: "
     HandoverUndrained 41 "its client was cut off"
     ExpiryUnlogged 0 WRONG_DATA
@@ -61,65 +61,65 @@ planted! {
     RollbackSkipped 0 "extension types disagree"
     FollowerUnindexed 1 "search: "
     SearchUnfenced 11 "search: "
-    SearchPartial 1 "search: "
+    SearchPartial 2 "search: "
     FollowerExpires 1 WRONG_DATA
-    SendsOnlyServing 36 NO_PROGRESS
+    SendsOnlyServing 49 NO_PROGRESS
     PiecesMixed 633 "no valid checkpoint reaches it"
-    FirstEntryIgnored 11 WRONG_DATA
+    FirstEntryIgnored 51 WRONG_DATA
     OwnEntryUncounted 1 "not within|an entry that was never closed"
     FullAwaitsMarker 10 NO_PROGRESS
-    MarkerUnsaid 9 NO_PROGRESS
+    MarkerUnsaid 10 NO_PROGRESS
     ReplayOvertaken 143 "was answered|not a value"
-    OutIgnored 49 "has too many holders"
+    OutIgnored 52 "has too many holders"
     LeavesAlone 1094 NO_PROGRESS
-    WaitingQueued 109 "was answered"
+    WaitingQueued 119 "was answered"
     AskersUnseen 4 NO_PROGRESS
-    ShorterAtOnce 4382 WRONG_DATA
-    StartsUnchecked 26 NO_PROGRESS
+    ShorterAtOnce 5417 WRONG_DATA
+    StartsUnchecked 37 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
-    HeardUnreleased 11 "was heard at"
+    HeardUnreleased 17 "was heard at"
     NotifiedUnreleased 3 "marks, of which"
     CacheOutlivesLeader 181 "a cache keeps old values"
-    WitnessForgotten 205 "several keys: "
+    WitnessForgotten 298 "several keys: "
     MovedToOwnCore 0 "not core "
     MovedUnnoted 0 "without its redirected commands"
-    DoubtDenied 171 WRONG_DATA
-    GrowsUndrained 29 "Raft groups start only after"
-    GrowsUndecided 42 WRONG_DATA
+    DoubtDenied 204 WRONG_DATA
+    GrowsUndrained 42 "Raft groups start only after"
+    GrowsUndecided 51 WRONG_DATA
     AsideUnchecked 176 WRONG_DATA
-    RevokedUnconfirmed 9 "was taken away|was granted"
+    RevokedUnconfirmed 10 "was taken away|was granted"
     RevokedOnOneCore 4 "was taken away|was granted"
     ReadsUnaligned 10 "a read sees half a transaction"
-    CheckpointUnaligned 17 "a read sees half a transaction"
-    ScriptsUnshared 9 "has lost its script"
+    CheckpointUnaligned 20 "a read sees half a transaction"
+    ScriptsUnshared 17 "has lost its script"
     SettingsIgnored 0 "a write ran with"
     EventRepeated 18 "was recorded twice"
     WritesUnleased 290 "a write ran with"
-    TokenOutlivesExpiry 23 "has expired, and it is served"
+    TokenOutlivesExpiry 24 "has expired, and it is served"
     VotesUnarchived 106 "has a gap"
     GapUnrecorded 113 "and the leader had"
     BaseTooEarly 4 "is missing"
-    TimeGoesBack 12 "the time of Cut"
+    TimeGoesBack 15 "the time of Cut"
     ArchivesUndecided 16 "restored with other data"
-    MembershipResetsSettings 6 "the founder's setting"
+    MembershipResetsSettings 7 "the founder's setting"
     NamesForgotten 0 NO_PROGRESS
-    VotesUnmet 11 "leads without its directory"
+    VotesUnmet 12 "leads without its directory"
     MembershipUnmarked 20 "without a replica"
-    LivingNodeReplaced 22 "it was always heard"
+    LivingNodeReplaced 37 "it was always heard"
     ReplacedTooEarly 1 "copies of shard"
-    DeadReplicasKept 16 "healing: not within"
+    DeadReplicasKept 18 "healing: not within"
     PinsUnchecked 1 "another key than its pin"
     ReadsWithoutCopy 6 WRONG_DATA
     VacantTakesEntries 0 WRONG_DATA
-    ShardUnleased 228 WRONG_DATA
+    ShardUnleased 372 WRONG_DATA
     ShardAnswersKept 28 WRONG_DATA
     SpreadUnsettled 183 WRONG_DATA
     SplitUnawaited 181 WRONG_DATA
     CutUnheld 84 "is there without"
     SplitTailUnarchived 3 "and the leader had|restored with other data|is there without"
-    SplitLogUnchecked 45 "was split at entry|another had|Register(|Pair(|Counter(|List("
-    SplitSettledEarly 126 "has no valid checkpoint"
-    StandbyRepeats 33 "differs from"
+    SplitLogUnchecked 47 "was split at entry|another had|Register(|Pair(|Counter(|List("
+    SplitSettledEarly 131 "has no valid checkpoint"
+    StandbyRepeats 39 "differs from"
     PromotesEarly 1 "differs from cut"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
     SealUnchecked 1 "a replaced primary takes a write"

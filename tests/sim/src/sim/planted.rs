@@ -21,46 +21,46 @@ const OF_JOURNAL: [Fault; 3] =
 
 planted! {
     20_000;
-    ReplyBeforeSync 0 WRONG_DATA
+    ReplyBeforeSync 1 WRONG_DATA
     LongEntryDurableEarly 4350 WRONG_DATA
     ReadUnreleased 225 WRONG_DATA
-    DurableOutOfOrder 86 LOST_ENTRIES
+    DurableOutOfOrder 90 LOST_ENTRIES
     FailedWriteTaken 252 LOST_ENTRIES
     CorruptionCut 53 WRONG_DATA
     ChainUnchecked 27 LOST_ENTRIES
     LinkForgotten 415 "money came or went|transfers lost or doubled|tokens of"
     WitnessForgotten 1468 WRONG_DATA
-    DecidedEarly 24 LOST_ENTRIES
-    PredecessorIgnored 1025 LOST_ENTRIES
+    DecidedEarly 71 LOST_ENTRIES
+    PredecessorIgnored 1155 LOST_ENTRIES
     MarkedEarly 25 LOST_ENTRIES
     HalvesTaken 25 WRONG_DATA
     CutOnce 43 LOST_ENTRIES
     VoidForgotten 9 LOST_ENTRIES
     CheckpointUnsynced 5 "damaged by a power cut"
-    CheckpointUnreleased 951 "are of different times"
-    SegmentsReleasedEarly 44 LOST_ENTRIES
+    CheckpointUnreleased 1148 "are of different times"
+    SegmentsReleasedEarly 52 LOST_ENTRIES
     NoFallback 3 ".ckpt: corrupt"
     LineJumped 427 "a changed key should have stopped|a value that is no more|possible were"
-    NotifiedUnreleased 9 "marks, of which"
+    NotifiedUnreleased 13 "marks, of which"
     UntrackedSilently 11 "a cache keeps old values"
     NoticesLeftAbroad 0 "a cache keeps old values"
     HomeForgets 9 "open.waiters.is_empty()"
     IncarnationKept 0 "an incarnation is never used twice"
-    WaitsAfterEnd 341 "said no more, and waited"
+    WaitsAfterEnd 749 "said no more, and waited"
     DropsAtEnd 11 "was not answered"
-    SegmentsUnmissed 2 "does not miss the newest segment"
+    SegmentsUnmissed 3 "does not miss the newest segment"
     LastIdUnresolved 0 "woke nobody"
     SaltsRepeated 1 "two starts share a salt"
     ScriptHalfSeen 77 "is in no entry"
     ScriptHalfLogged 2045 WRONG_DATA
     ScriptWaitsHolding 9 "has no holder"
-    RoundUnlinked 56 WRONG_DATA
+    RoundUnlinked 67 WRONG_DATA
     PartsUnfenced 11 WRONG_DATA
     ReservedEntryClosed 30 "entry is not in its transaction"
     StrayKept 25 WRONG_DATA
     PooledUnfenced 244 WRONG_DATA
     ReferenceKept 0 WRONG_DATA
-    JournalIgnored 2 LOST_PIECES
+    JournalIgnored 4 LOST_PIECES
     JournalUnchecked 60 LOST_PIECES
     JournaledOutOfOrder 10 LOST_PIECES
 }
