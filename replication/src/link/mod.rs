@@ -349,8 +349,8 @@ impl LinkError {
             {
                 write!(
                     f,
-                    "the binary of node {node} supports the cluster versions {}, so this node has no \
-                 link with it. {}",
+                    "the binary of node {node} supports the cluster versions {}, so this node \
+                     has no link with it. {}",
                     error.applied,
                     error.remedy("there")
                 )

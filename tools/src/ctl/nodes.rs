@@ -200,8 +200,8 @@ fn is_drained(nodes: &str, node: u64) -> bool {
     has_duty(nodes, node, "drained") && leader.is_some_and(|line| is_gone(line, node))
 }
 
-/// Raises the cluster to `version`, or to the one that [`next_version`] chooses. The number is always
-/// sent: a leader on an older release would use its own newest, and reply OK.
+/// Raises the cluster to `version`, or to the one that [`next_version`] chooses. The number is
+/// always sent: a leader on an older release would use its own newest, and reply OK.
 pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write) -> Result<bool> {
     let version = match version {
         Some(version) => version,

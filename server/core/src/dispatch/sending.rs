@@ -52,6 +52,7 @@ impl Core {
             self.context.outputs.push(Output::Send { conn, bytes, await_sent });
         } else if let Some(bytes) = connection.replies.take_spliced().map(Box::new) {
             connection.check_replies(bytes.parts());
+            connection.free_kept_input();
             if connection.unheard {
                 return self.on_sent(conn, bytes.buffer);
             }

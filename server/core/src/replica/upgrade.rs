@@ -1,5 +1,5 @@
 //! Brings a cluster that an earlier release has stored up to [`Version::OLDEST_SERVED`]
-//! (`docs/adr/0018`). No other code of the core knows of older versions.
+//! (`docs/adr/0018`). Only the kind of a pending split also depends on an older version.
 //!
 //! The leader of a group logs the raise before it serves, and a follower serves no client before it
 //! has applied the raise. Links require that version of every peer, so the majority that commits
@@ -8,7 +8,7 @@
 //! Invariant: this binary logs no write in a group below that version.
 
 use faults::Fault;
-use replication::group::roster::{Roster, Split};
+use replication::group::roster::Roster;
 use replication::version::Version;
 
 use super::Replication;
@@ -23,8 +23,6 @@ pub(crate) const NOT_RAISED: &str = "the cluster's version is below 11. A leader
 
 /// The cluster version that added settings for the whole cluster.
 const CLUSTER_SETTINGS: Version = Version(8);
-/// The cluster version that added splits without a restart.
-const ONLINE_SPLITS: Version = Version(9);
 
 impl Replication {
     /// Whether this node has yet to learn that shard 0 was raised.
@@ -65,10 +63,4 @@ impl Replica {
 /// Whether the cluster began before it could share settings, so that the nodes' own ones count.
 pub(crate) fn had_only_local_settings(context: &Context) -> bool {
     context.config.cluster.iter().any(|cluster| cluster.founded < CLUSTER_SETTINGS)
-}
-
-/// Whether the roster's split was requested before splits could be made online. A leader ends
-/// such a split before it raises the version, so the split keeps its kind.
-pub(crate) fn splits_only_by_restart(roster: &Roster) -> bool {
-    roster.layout.split != Split::None && roster.version < ONLINE_SPLITS
 }

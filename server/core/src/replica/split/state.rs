@@ -1,11 +1,11 @@
 //! A core's state of an online split.
 
-use crate::replica::upgrade;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::machine::online_split::SplitHistory;
 use replication::group::NodeId;
 use replication::group::roster::{Layout, Roster, Split};
+use replication::version::Version;
 
 use crate::mesh::message::GroupMessages;
 use crate::mesh::split::{CoreStatus, Goal, Parent, PeerStep, ShardEnd, Vote};
@@ -122,8 +122,12 @@ impl SplitState {
     }
 }
 
-/// Whether the roster's split is made online. Any other restarts the nodes.
+/// The cluster version that added splits without a restart.
+const ONLINE_SPLITS: Version = Version(9);
+
+/// Whether the roster's split is made online. Any other restarts the nodes. A leader ends a split
+/// of an older version before it raises the version, so the split keeps its kind.
 pub(crate) fn is_online(roster: &Roster, shard_count: usize) -> bool {
     let (Split::Asked(count) | Split::Decided(count)) = roster.layout.split else { return false };
-    !upgrade::splits_only_by_restart(roster) && usize::from(count).is_multiple_of(shard_count)
+    roster.version >= ONLINE_SPLITS && usize::from(count).is_multiple_of(shard_count)
 }
