@@ -324,11 +324,16 @@ impl Memory {
     }
 
     /// Reports this core's usage to the other cores, if it has changed enough.
+    #[inline]
     pub(crate) fn report_memory(&mut self, context: &mut Context) {
-        let has_limit = self.account.limit_bytes() != 0;
-        if !has_limit && !self.is_over_limit {
-            return;
+        if self.account.limit_bytes() != 0 || self.is_over_limit {
+            self.report_changed_memory(context);
         }
+    }
+
+    #[inline(never)]
+    fn report_changed_memory(&mut self, context: &mut Context) {
+        let has_limit = self.account.limit_bytes() != 0;
         if self.is_over_limit != (has_limit && self.account.excess_bytes() > 0) {
             self.is_over_limit ^= true;
             if context.is_coordinator() {

@@ -386,15 +386,8 @@ impl Node {
         if is_running && self.shard_count().is_some() {
             self.holders.check();
         }
-        if is_running {
-            if self.features.shares_connections() {
-                self.reply_ages.check(
-                    core,
-                    self.cores[usize::from(core)].core.see(),
-                    &effects,
-                    now_ns,
-                );
-            }
+        if is_running && self.features.shares_connections() {
+            self.reply_ages.check(core, self.cores[usize::from(core)].core.see(), &effects, now_ns);
         }
         effects.extend(self.moved.take_wakeups(core).map(Effect::Mesh));
         effects.extend(wake.map(Effect::Wake));
