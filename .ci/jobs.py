@@ -67,7 +67,7 @@ REGRESSIONS = {
     "a paused command at a new leader": "--seed 3 --nodes 3",
     "a reader ahead of its follower": "--seed 1798712453906416312 --nodes 3",
     "a READONLY read that evicted": f"{SESSIONS} --seed 14000284 --seeds 2",
-    "a redirect that a follower hid": f"{SESSIONS} --seed 14000192",
+    "a redirect that a follower hid": f"{SESSIONS} --seed 14000192 --seeds 3",
     "a restart of the last voter": "--seed 1798716271169004706 --nodes 3",
     "a script that its leader never got": "--seed 1798711446033525250 --nodes 3",
 }

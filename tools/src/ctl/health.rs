@@ -339,7 +339,7 @@ mod tests {
             ("busy_shards:2", &[WritesRefused]),
             ("quoring_node:1 quoring_leader:0", &[NotServing]),
             ("quoring_cluster_version:10", &[]),
-            ("quoring_cluster_version:10 quoring_waits_for:raise", &[UpgradedTooEarly]),
+            ("quoring_cluster_version:10 quoring_waits_for:raise", &[NotServing, UpgradedTooEarly]),
             ("quoring_cluster_version:11 quoring_waits_for:leader", &[NotServing]),
             ("quoring_restart_obstacle:none", &[]),
             ("quoring_restart_obstacle:encryption_key", &[RestartWouldFail]),
