@@ -26,7 +26,7 @@ jobs:
     timeout-minutes: 360
     container:
       # Debian 12 has the oldest C library that the programs support.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests use io_uring, loop devices and network namespaces.
       options: --privileged --init --volume /dev:/dev
     defaults:
@@ -45,7 +45,7 @@ jobs:
       - if: matrix.suite == 'soak'
         uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - name: Install tools
         run: |
           git config --global --add safe.directory "$PWD"

@@ -13,16 +13,12 @@ pub fn slot_of(key: &[u8]) -> u16 {
 /// Whether a `{` is in the key: eight bytes at a time, as keys are short.
 fn has_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
-    let mut words = key.chunks_exact(8);
-    let in_words = words.by_ref().fold(0, |found, word| {
-        let differences = word_of(word) ^ (ONES * b'{' as u64);
+    let (words, rest) = key.as_chunks();
+    let in_words = words.iter().fold(0, |found, word| {
+        let differences = u64::from_le_bytes(*word) ^ (ONES * b'{' as u64);
         found | (differences.wrapping_sub(ONES) & !differences & (ONES << 7))
     });
-    in_words != 0 || words.remainder().contains(&b'{')
-}
-
-fn word_of(bytes: &[u8]) -> u64 {
-    bytes.iter().rev().fold(0, |word, &byte| word << 8 | u64::from(byte))
+    in_words != 0 || rest.contains(&b'{')
 }
 
 /// Whether the slot is decided by a tag, so that no suffix changes it.
@@ -86,16 +82,13 @@ const fn crc16_tables() -> [[u16; 256]; 8] {
 }
 
 fn crc16(bytes: &[u8]) -> u16 {
-    let mut words = bytes.chunks_exact(8);
-    let crc = words.by_ref().fold(0u16, |crc, word| {
+    let (words, tail) = bytes.as_chunks::<8>();
+    let crc = words.iter().fold(0u16, |crc, word| {
         let lead = [word[0] ^ (crc >> 8) as u8, word[1] ^ crc as u8];
         let rest = (2..8).fold(0, |sum, at| sum ^ CRC16[7 - at][usize::from(word[at])]);
         CRC16[7][usize::from(lead[0])] ^ CRC16[6][usize::from(lead[1])] ^ rest
     });
-    words
-        .remainder()
-        .iter()
-        .fold(crc, |crc, &b| (crc << 8) ^ CRC16[0][usize::from((crc >> 8) as u8 ^ b)])
+    tail.iter().fold(crc, |crc, &b| (crc << 8) ^ CRC16[0][usize::from((crc >> 8) as u8 ^ b)])
 }
 
 #[cfg(test)]

@@ -9,3 +9,5 @@
 pub mod endpoint;
 pub(crate) mod glue;
 pub mod startup;
+
+use features as _;

@@ -4,3 +4,5 @@
 //! - [`ctl`]: the commands of `quoring-ctl`.
 
 pub mod ctl;
+
+use features as _;

@@ -11,7 +11,7 @@ const INDEX: u8 = 0xe1;
 /// A container sorts before its contents, and elements sort by index. Edits in descending order
 /// therefore never move a location that is still to come.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Location(pub(crate) SmallVec<[u8; 32]>);
+pub struct Location(pub(crate) SmallVec<u8, 32>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
@@ -38,7 +38,7 @@ impl Location {
             Step::Index(index) => self.push_number(INDEX, index),
         }
         if let Step::Name(name) = step {
-            self.0.extend_from_slice(name);
+            self.0.extend(name);
         }
     }
 
@@ -69,7 +69,7 @@ impl Location {
 
     fn push_number(&mut self, tag: u8, number: usize) {
         let [a, b, c, d] = u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes();
-        self.0.extend_from_slice(&[tag, a, b, c, d]);
+        self.0.extend(&[tag, a, b, c, d]);
     }
 }
 

@@ -259,7 +259,7 @@ pub(crate) fn has_duplicates(object: &[u8]) -> bool {
         std::mem::replace(word, *word | bits) & bits == bits
     });
     is_suspect && {
-        let mut names: SmallVec<[_; 32]> = hashed().collect();
+        let mut names: SmallVec<_, 32> = hashed().collect();
         names.sort_unstable();
         names.windows(2).any(|pair| pair[0] == pair[1])
     }

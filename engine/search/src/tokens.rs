@@ -4,7 +4,7 @@ use rphonetic::{DoubleMetaphone, Encoder};
 use rust_stemmers::{Algorithm, Stemmer};
 use smallvec::SmallVec;
 
-pub(crate) type Token = SmallVec<[u8; 16]>;
+pub(crate) type Token = SmallVec<u8, 16>;
 pub(crate) type Language = Algorithm;
 
 pub(crate) const LANGUAGES: &[(&str, Language)] = {
@@ -99,7 +99,7 @@ fn folded(letter: char) -> impl Iterator<Item = char> {
 fn map_letters<I: Iterator<Item = char>>(text: &[u8], map: impl Fn(char) -> I) -> Token {
     match str::from_utf8(text) {
         Ok(text) if !text.is_ascii() => {
-            Token::from_slice(String::from_iter(text.chars().flat_map(map)).as_bytes())
+            Token::from(String::from_iter(text.chars().flat_map(map)).as_bytes())
         }
         _ => text.iter().map(u8::to_ascii_lowercase).collect(),
     }
@@ -110,7 +110,7 @@ pub(crate) fn phonetic_code(word: &[u8]) -> Option<Token> {
     let letters: String =
         word.iter().take(64).map(|it| char::from(*it)).filter(char::is_ascii_alphabetic).collect();
     let code = (letters.len() >= 3).then(|| DoubleMetaphone::default().encode(&letters))?;
-    (!code.is_empty()).then(|| [b'P'].into_iter().chain(code.bytes()).collect())
+    (!code.is_empty()).then(|| "P".bytes().chain(code.bytes()).collect())
 }
 
 pub(crate) fn is_phonetic_code(term: &[u8]) -> bool {
@@ -126,8 +126,8 @@ pub(crate) fn stem(word: &[u8], language: Language) -> Token {
 pub(crate) fn query_stem(word: &[u8], language: Language) -> Token {
     match str::from_utf8(word) {
         Ok(word) if word.len() <= 64 => {
-            Token::from_slice(Stemmer::create(language).stem(word).as_bytes())
+            Token::from(Stemmer::create(language).stem(word).as_bytes())
         }
-        _ => Token::from_slice(word),
+        _ => Token::from(word),
     }
 }

@@ -127,7 +127,7 @@ impl Loader {
 
     pub fn load(&mut self, block: &[u8]) -> Result<(), LoadError> {
         let mut reader = Reader::new(block);
-        let mut batch: SmallVec<[PendingKey<'_>; PREFETCHED_KEYS_MAX]> = SmallVec::new();
+        let mut batch: SmallVec<PendingKey<'_>, PREFETCHED_KEYS_MAX> = SmallVec::new();
         while !reader.is_empty() {
             let offset = reader.offset();
             let record = record::read(&mut reader)
@@ -214,7 +214,7 @@ impl Loader {
     /// Inserts the batch with prefetching, so that cache misses overlap.
     fn insert_batch(
         &mut self,
-        batch: &mut SmallVec<[PendingKey<'_>; PREFETCHED_KEYS_MAX]>,
+        batch: &mut SmallVec<PendingKey<'_>, PREFETCHED_KEYS_MAX>,
     ) -> Result<(), LoadError> {
         for PendingKey { hash, head, .. } in batch.iter() {
             self.shard.databases[usize::from(head.db)].table.main.prefetch_chunk(*hash);

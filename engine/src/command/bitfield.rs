@@ -68,7 +68,7 @@ pub(crate) fn key_flags(args: Args<'_>) -> KeyFlags {
     if at == args.len() { &["RO", "ACCESS"] } else { &["RW", "ACCESS", "UPDATE"] }
 }
 
-fn parse_steps(call: &Call<'_, '_>) -> Result<SmallVec<[Step; 4]>, CommandError> {
+fn parse_steps(call: &Call<'_, '_>) -> Result<SmallVec<Step, 4>, CommandError> {
     let (mut steps, mut overflow) = (SmallVec::new(), Overflow::Wrap);
     let mut args = call.args.tail(2);
     while !args.is_empty() {

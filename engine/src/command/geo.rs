@@ -82,11 +82,11 @@ fn point_of(zset: Option<&ZSet>, member: &[u8]) -> Option<Point> {
 /// Writes a distance with four decimals.
 fn write_distance(reply: &mut Reply<'_>, distance: f64) {
     let scaled = (distance * 10_000.0).round_ties_even() as u64;
-    let mut text = SmallVec::<[u8; 32]>::new();
-    text.extend_from_slice(itoa::Buffer::new().format(scaled / 10_000).as_bytes());
+    let mut text = SmallVec::<u8, 32>::new();
+    text.extend(itoa::Buffer::new().format(scaled / 10_000).as_bytes());
     let point = text.len();
     // The leading 1 keeps the zeros, and its place becomes the decimal point.
-    text.extend_from_slice(itoa::Buffer::new().format(10_000 + scaled % 10_000).as_bytes());
+    text.extend(itoa::Buffer::new().format(10_000 + scaled % 10_000).as_bytes());
     text[point] = b'.';
     reply.bulk(&text);
 }
@@ -104,7 +104,7 @@ fn write_point(reply: &mut Reply<'_>, point: Point) {
 }
 
 /// As C's `%.17f` without trailing zeros. The general formatter would need big integers for that.
-fn format_coordinate(degrees: f64) -> SmallVec<[u8; 32]> {
+fn format_coordinate(degrees: f64) -> SmallVec<u8, 32> {
     const SCALE: u128 = 10_u128.pow(17);
     debug_assert!(degrees.abs() < 1000.0);
     // The magnitude is `mantissa / 2^shift`. A far smaller one rounds to zero too.
@@ -115,9 +115,9 @@ fn format_coordinate(degrees: f64) -> SmallVec<[u8; 32]> {
     let scaled = (product + (1 << (shift - 1)) - 1 + (product >> shift & 1)) >> shift;
     let mut text = SmallVec::new();
     text.extend(degrees.is_sign_negative().then_some(b'-'));
-    text.extend_from_slice(itoa::Buffer::new().format((scaled / SCALE) as u64).as_bytes());
+    text.extend(itoa::Buffer::new().format((scaled / SCALE) as u64).as_bytes());
     let point = text.len();
-    text.extend_from_slice(itoa::Buffer::new().format((SCALE + scaled % SCALE) as u64).as_bytes());
+    text.extend(itoa::Buffer::new().format((SCALE + scaled % SCALE) as u64).as_bytes());
     text[point] = b'.';
     let zeros = text.iter().rev().take_while(|digit| **digit == b'0').count();
     let end = text.len() - zeros;

@@ -16,7 +16,7 @@ use crate::number::parse_i64;
 use crate::slot::{has_tag, slot_of};
 
 /// Positions of key arguments, nearly always few.
-pub type KeyPositions = SmallVec<[u32; 8]>;
+pub type KeyPositions = SmallVec<u32, 8>;
 
 /// The positions of all keys, in the order of the specifications. `None` where the arguments do not
 /// form a valid list of keys; the command itself reports the error. Channels are not keys.
@@ -32,7 +32,7 @@ pub fn key_positions(spec: &CommandSpec, args: Args<'_>) -> Option<KeyPositions>
 }
 
 /// The position of each key with its flags. A list of keys that is not valid is left out.
-pub fn keys_with_flags(spec: &CommandSpec, args: Args<'_>) -> SmallVec<[(usize, KeyFlags); 4]> {
+pub fn keys_with_flags(spec: &CommandSpec, args: Args<'_>) -> SmallVec<(usize, KeyFlags), 4> {
     let mut keys = SmallVec::new();
     for key_spec in spec.keys.iter().filter(|_| spec.names_keys()) {
         let mut positions = KeyPositions::new();

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// Offsets and the bytes that belong there, in ascending order.
-pub(super) type Patches = SmallVec<[(usize, SmallVec<[u8; 16]>); 2]>;
+pub(super) type Patches = SmallVec<(usize, SmallVec<u8, 16>), 2>;
 
 /// A string as it will be after the changes. It reads as zeros beyond its end.
 pub(super) struct Overlay<'a> {
@@ -34,7 +34,7 @@ impl<'a> Overlay<'a> {
         for (at, byte) in self.changed {
             match patches.last_mut() {
                 Some((start, bytes)) if *start + bytes.len() == at => bytes.push(byte),
-                _ => patches.push((at, smallvec![byte])),
+                _ => patches.push((at, SmallVec::inline([byte]))),
             }
         }
         patches

@@ -32,10 +32,10 @@ impl fmt::Display for Digest {
 impl Digest {
     /// Hashes an ordered list of parts.
     fn of(parts: &[&[u8]]) -> Digest {
-        let mut bytes = SmallVec::<[u8; 256]>::new();
+        let mut bytes = SmallVec::<u8, 256>::new();
         for part in parts {
-            bytes.extend_from_slice(&(part.len() as u64).to_le_bytes());
-            bytes.extend_from_slice(part);
+            bytes.extend(&(part.len() as u64).to_le_bytes());
+            bytes.extend(*part);
         }
         Digest(xxh3_128(&bytes))
     }

@@ -153,7 +153,7 @@ impl<'a> Space<'a> {
         mut keys: impl Iterator<Item = &'k [u8]>,
         mut visit: impl FnMut(Option<&Entry>),
     ) {
-        let mut group: SmallVec<[(&[u8], KeyPlace); PREFETCHED_KEYS_MAX]> = SmallVec::new();
+        let mut group: SmallVec<(&[u8], KeyPlace), PREFETCHED_KEYS_MAX> = SmallVec::new();
         loop {
             let next = keys.by_ref().take(PREFETCHED_KEYS_MAX);
             group.extend(next.map(|key| (key, self.shards.locate(key))));

@@ -214,7 +214,7 @@ fn apply_all<'a>(
     settings: &Settings,
     mut effects: impl Iterator<Item = BatchedEffect<'a>>,
 ) -> Result<(), (usize, ApplyError)> {
-    let mut group: SmallVec<[(BatchedEffect<'a>, KeyPlace); PREFETCHED_KEYS_MAX]> = SmallVec::new();
+    let mut group: SmallVec<(BatchedEffect<'a>, KeyPlace), PREFETCHED_KEYS_MAX> = SmallVec::new();
     loop {
         for (batch_index, shard_index, effect) in effects.by_ref().take(PREFETCHED_KEYS_MAX) {
             let key = effect.as_ref().map_or(&b""[..], |effect| effect.key);

@@ -42,12 +42,11 @@ impl CutEffect {
             };
             let mut reader = Reader::new(shards);
             let numbers = Vec::from_iter(std::iter::from_fn(|| reader.varint().ok()));
-            let pairs = numbers.chunks_exact(2);
-            let &[since] = pairs.remainder() else {
+            let (pairs, &[since]) = numbers.as_chunks() else {
                 has_others = true;
                 continue;
             };
-            let (indexes, keys) = pairs.map(|pair| (pair[0], pair[1])).unzip();
+            let (indexes, keys) = pairs.iter().map(|&[index, keys]| (index, keys)).unzip();
             let mark = String::from_utf8_lossy(effect.key).into();
             let since_ms = since.checked_sub(1).map(|it| it as i64);
             found(CutEffect { mark, time_ms: at_ms, indexes, keys }, since_ms);

@@ -35,7 +35,7 @@ pub struct Catalog {
 #[derive(Default)]
 pub(super) struct Prefixes {
     /// Never iterated, so nothing depends on the hash.
-    indexes: HashMap<SmallVec<[u8; 16]>, SmallVec<[usize; 2]>>,
+    indexes: HashMap<SmallVec<u8, 16>, SmallVec<usize, 2>>,
     /// The distinct lengths of the prefixes, ascending.
     lengths: Vec<usize>,
 }
@@ -43,7 +43,7 @@ pub(super) struct Prefixes {
 impl Prefixes {
     fn of<'a>(schemas: impl ExactSizeIterator<Item = &'a Arc<Schema>>) -> Prefixes {
         let (mut indexes, mut lengths) =
-            (HashMap::<_, SmallVec<_>>::with_capacity(schemas.len()), BTreeSet::new());
+            (HashMap::<_, SmallVec<_, _>>::with_capacity(schemas.len()), BTreeSet::new());
         for (at, schema) in schemas.enumerate() {
             for prefix in &schema.prefixes {
                 indexes.entry(prefix[..].into()).or_default().push(at);
@@ -57,15 +57,15 @@ impl Prefixes {
         self.lists(key).next().is_some()
     }
 
-    pub(crate) fn covering(&self, key: &[u8]) -> SmallVec<[usize; 4]> {
+    pub(crate) fn covering(&self, key: &[u8]) -> SmallVec<usize, 4> {
         let mut all = SmallVec::new();
-        self.lists(key).for_each(|list| all.extend_from_slice(list));
+        self.lists(key).for_each(|list| all.extend(list));
         all.sort_unstable();
         all.dedup();
         all
     }
 
-    fn lists(&self, key: &[u8]) -> impl Iterator<Item = &SmallVec<[usize; 2]>> {
+    fn lists(&self, key: &[u8]) -> impl Iterator<Item = &SmallVec<usize, 2>> {
         let prefixes = self.lengths.iter().map_while(|len| key.get(..*len));
         prefixes.filter_map(|prefix| self.indexes.get(prefix))
     }

@@ -69,8 +69,8 @@ impl Source for Keys<'_> {
             ValueRef::Hash(hash) => Some(hash),
             _ => None,
         };
-        let hashes: SmallVec<[_; 16]> = keys.iter().filter_map(hash).collect();
-        let packed: SmallVec<[_; 16]> = hashes.iter().filter_map(|it| it.packed()).collect();
+        let hashes: SmallVec<_, 16> = keys.iter().filter_map(hash).collect();
+        let packed: SmallVec<_, 16> = hashes.iter().filter_map(|it| it.packed()).collect();
         packed.iter().for_each(|it| prefetch_slice(&it[..it.len().min(PREFETCHED_BYTES_MAX)]));
         let tables = hashes.iter().filter_map(|it| it.table());
         tables.clone().for_each(|it| prefetch_slice(std::slice::from_ref(it)));
@@ -112,7 +112,7 @@ impl Document for Hash<'_> {
 }
 
 impl<'a> Json<'a> {
-    fn matches(&self, path: &str) -> Option<SmallVec<[Value<'a>; 1]>> {
+    fn matches(&self, path: &str) -> Option<SmallVec<Value<'a>, 1>> {
         // Redis's indexes read `$name` as `$.name`.
         let name = path.strip_prefix('$').filter(|it| it.starts_with(char::is_alphabetic));
         Path::parse(name.map(|name| format!("$.{name}")).as_deref().unwrap_or(path).as_bytes())

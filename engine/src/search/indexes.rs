@@ -39,7 +39,7 @@ pub const BACKFILL_OOM: &str =
 const SNAPSHOT_TOO_LARGE: &str =
     "OOM too many documents changed while the query ran: retry it, or raise maxmemory";
 
-type Key = SmallVec<[u8; 32]>;
+type Key = SmallVec<u8, 32>;
 
 #[derive(Default)]
 pub(crate) struct Indexes {

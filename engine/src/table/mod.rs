@@ -442,7 +442,7 @@ impl<E: Entry> Table<E> {
 pub(crate) fn prefetch_lookups<'t, E: Entry + 't>(
     lookups: impl Iterator<Item = (&'t Table<E>, u64)>,
 ) {
-    let mut pending: SmallVec<[(&Segment<E>, u64); PREFETCHED_KEYS_MAX]> = SmallVec::new();
+    let mut pending: SmallVec<(&Segment<E>, u64), PREFETCHED_KEYS_MAX> = SmallVec::new();
     for (table, hash) in lookups {
         let segment = table.segment(hash);
         prefetch::prefetch_ends(segment);

@@ -93,7 +93,7 @@ impl Shard {
         loaded: Entry,
         slot: Option<Slot>,
     ) {
-        let key = smallvec::SmallVec::<[u8; 64]>::from_slice(loaded.key());
+        let key = smallvec::SmallVec::<u8, 64>::from(loaded.key());
         self.relocate_value(db, &key, |entry| entry.make_resident(loaded, slot));
         tier.offload.loads += 1;
         self.waiters.signal(db, &key);

@@ -58,7 +58,7 @@ pub(super) fn put_content(
     should_compress: bool,
     out: &mut Vec<u8>,
 ) -> bool {
-    let compressed = should_compress.then(|| lz4_flex::compress_prepend_size(image));
+    let compressed = should_compress.then(|| lz4_flex::block::compress_prepend_size(image));
     let compressed = compressed.filter(|it| it.len() < image.len() / 8 * 7);
     out.push(if compressed.is_some() { form | COMPRESSED } else { form });
     out.extend_from_slice(compressed.as_deref().unwrap_or(image));
@@ -150,7 +150,7 @@ pub(super) fn image_of(content: &[u8]) -> Option<Cow<'_, [u8]>> {
     let bytes_max = BYTES_MAX.min(255 * stored.len());
     let (len, block) =
         lz4_flex::block::uncompressed_size(stored).ok().filter(|it| it.0 <= bytes_max)?;
-    lz4_flex::decompress(block, len).ok().map(Cow::Owned)
+    lz4_flex::block::decompress(block, len).ok().map(Cow::Owned)
 }
 
 /// Builds an entry without an expiry.

@@ -276,7 +276,7 @@ impl Exchange {
     pub fn proofs(&self) -> [u8; PROOFS_BYTES] {
         let keys = self.keys.all().chain(std::iter::repeat(self.keys.newest));
         let mut out = [0; PROOFS_BYTES];
-        for (slot, key) in out.chunks_exact_mut(PROOF_BYTES).zip(keys) {
+        for (slot, key) in out.as_chunks_mut::<PROOF_BYTES>().0.iter_mut().zip(keys) {
             slot.copy_from_slice(&self.proof(key, Side::Caller));
         }
         out

@@ -44,14 +44,13 @@ pub fn encode_release(first: u64, released: &[(ShardId, Index)]) -> Vec<u8> {
 /// Reads what [`encode_release`] wrote.
 pub fn decode_release(payload: &[u8]) -> Option<(u64, Vec<(ShardId, Index)>)> {
     let (first, released) = payload.split_at_checked(8)?;
-    let decode_pair = |bytes: &[u8]| {
+    let decode_pair = |bytes: &[u8; 10]| {
         let shard = ShardId(u16::from_le_bytes(field(bytes, 0)));
         (shard, Index(u64::from_le_bytes(field(bytes, 2))))
     };
-    let is_valid = released.len().is_multiple_of(10);
-    is_valid.then(|| {
-        (u64::from_le_bytes(field(first, 0)), released.chunks_exact(10).map(decode_pair).collect())
-    })
+    let (pairs, rest) = released.as_chunks();
+    rest.is_empty()
+        .then(|| (u64::from_le_bytes(field(first, 0)), pairs.iter().map(decode_pair).collect()))
 }
 
 #[cfg(test)]

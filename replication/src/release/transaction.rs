@@ -51,7 +51,7 @@ impl Transaction {
     pub fn decode(bytes: &[u8], participants: usize) -> Option<Transaction> {
         let bytes = bytes.get(..Transaction::encoded_bytes(participants))?;
         let (id, list) = bytes.split_at_checked(ID_BYTES)?;
-        let parts = list.chunks_exact(PARTICIPANT_BYTES).map(|part| Participant {
+        let parts = list.as_chunks::<PARTICIPANT_BYTES>().0.iter().map(|part| Participant {
             shard: ShardId(u16::from_le_bytes(field(part, 0))),
             index: Index(u64::from_le_bytes(field(part, 2))),
         });

@@ -160,7 +160,7 @@ mod tests {
             let cut =
                 catalogue.next_cut(CutEffect { mark, time_ms, indexes: vec![], keys: vec![] });
             let base = Base { name: "base".into(), first_object: 0, bytes: 0, from: cut.point };
-            catalogue.add_cut(&cut, Some(base).filter(|_| object == 0));
+            catalogue.add_cut(&cut, (object == 0).then_some(base));
             let name = log_name(object);
             let head = Head { cuts: vec![cut], catalogue: catalogue.clone() };
             store.create(&name, &seal(&name, &head, b"")).unwrap();

@@ -5,7 +5,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 /// Shards in ascending order, each once.
-pub type ShardSet = SmallVec<[u16; 4]>;
+pub type ShardSet = SmallVec<u16, 4>;
 
 /// Adds a shard to a set, keeping it sorted and without repetition.
 pub fn add_shard(set: &mut ShardSet, shard: u16) {

@@ -69,7 +69,7 @@ impl NewestFiles {
         ends.sort_unstable();
         let mixed =
             incarnations.len() > 1 || segments.windows(2).any(|pair| pair[0].0 == pair[1].0);
-        let ends = Some(ends).filter(|_| ends_incarnation == Some(incarnation));
+        let ends = (ends_incarnation == Some(incarnation)).then_some(ends);
         if reached_incarnation != Some(incarnation) {
             reached.clear();
         }

@@ -479,7 +479,7 @@ impl InitialState {
         let retired = starts::retire_logs(config, &identity, &mut recovered);
         make_first_segments(config, &identity, &mut recovered.tails)?;
         let covered: Vec<_> = recovered.files.iter().map(Files::newest).collect();
-        let covered = Some(&covered[..]).filter(|_| !identity.is_member());
+        let covered = (!identity.is_member()).then_some(&covered[..]);
         Newest::of(&recovered.tails, covered).keep(&config.dir)?;
         for core in retired {
             // Oldest first, so that a crash leaves no gap between segments.

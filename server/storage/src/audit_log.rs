@@ -227,11 +227,11 @@ fn open(path: &Path) -> io::Result<File> {
         file.set_permissions(Permissions::from_mode(0o600))?;
     }
     // A crash may have cut the last line.
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if let Some(at) = metadata.len().checked_sub(1) {
         File::open(path)?.read_exact_at(&mut last, at)?;
     }
-    match last == [b'\n'] {
+    match last == *b"\n" {
         true => Ok(file),
         false => match file.write_all(b"\n") {
             Err(error) if error.kind() != ErrorKind::StorageFull => Err(error),

@@ -216,7 +216,7 @@ fn noise(rng: &mut Rng) -> Vec<u8> {
     }
     let head: &[u8] = [&b"*"[..], b"*1\r\n$", b"*2\r\n$1\r\na\r\n", b""][rng.below(4) as usize];
     let len = INLINE_BYTES_MAX - 4 + rng.below(12) as usize;
-    let digit = [b'1', b'a', b' ', b'"'][rng.below(4) as usize];
+    let digit = b"1a \""[rng.below(4) as usize];
     let tail: &[u8] = [&b"\r\n"[..], b"\n", b"", b"\r"][rng.below(4) as usize];
     [head, &vec![digit; len], tail, b"*1\r\n$4\r\nPING\r\n"].concat()
 }

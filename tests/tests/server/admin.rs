@@ -485,9 +485,9 @@ fn what_is_written_of_commands() {
     let docs = array(client.run("COMMAND DOCS").unwrap());
     let count = integer(&client.run("COMMAND COUNT").unwrap());
     assert_eq!(docs.len() as i64, 2 * count);
-    for doc in docs.chunks_exact(2) {
-        let fields: Vec<String> = array(doc[1].clone()).iter().step_by(2).map(text).collect();
-        assert_eq!(fields[..3], ["summary", "since", "group"], "{:?}", doc[0]);
+    for [name, doc] in docs.as_chunks().0 {
+        let fields: Vec<String> = array(doc.clone()).iter().step_by(2).map(text).collect();
+        assert_eq!(fields[..3], ["summary", "since", "group"], "{name:?}");
     }
     let docs = array(client.run("COMMAND DOCS config|set nosuch").unwrap());
     assert_eq!((docs.len(), &docs[0]), (2, &Value::bulk("config|set")));

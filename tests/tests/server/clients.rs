@@ -4,11 +4,13 @@
 use std::collections::{HashMap, HashSet};
 
 use harness::Server;
-use redis::{Commands, Connection, ConnectionInfo, ProtocolVersion, RedisError, pipe};
+use redis::{
+    Commands, Connection, ConnectionInfo, ProtocolVersion, RedisConnectionInfo, RedisError, pipe,
+};
 
 fn connect(server: &Server, protocol: ProtocolVersion) -> Connection {
-    let mut info: ConnectionInfo = format!("redis://{}/", server.address()).parse().unwrap();
-    info.redis.protocol = protocol;
+    let info: ConnectionInfo = format!("redis://{}/", server.address()).parse().unwrap();
+    let info = info.set_redis_settings(RedisConnectionInfo::default().set_protocol(protocol));
     redis::Client::open(info).unwrap().get_connection().unwrap()
 }
 
@@ -67,7 +69,8 @@ fn pipelines_transactions_and_scans() {
         let both: (i64, i64) =
             pipe().atomic().incr("key:1", 1).incr("key:2", 1).query(&mut client).unwrap();
         assert_eq!(both, (2, 3));
-        let keys: HashSet<String> = client.scan_match("key:*").unwrap().collect();
+        let keys: HashSet<String> =
+            client.scan_match("key:*").unwrap().map(Result::unwrap).collect();
         assert_eq!(keys.len(), 500);
         let many: Vec<Option<i64>> = client.mget(&["key:1", "none", "key:499"]).unwrap();
         assert_eq!(many, [Some(2), None, Some(499)]);

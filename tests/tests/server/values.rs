@@ -99,7 +99,7 @@ fn every_byte_of_a_half_sent_string_counts_if_clients_can_time_out() -> Result<(
     let server = Server::start(directory.path(), &["--cores", "1", "--timeout", "1000"])?;
     let (mut slow, mut other) = (server.client()?, server.client()?);
     let set = encode(&["SET", "k", &text(&mut Rng::new(3), 3_000_000)]);
-    for (part, count) in set.chunks_exact(700_000).zip(1..) {
+    for (part, count) in set.as_chunks::<700_000>().0.iter().zip(1..) {
         slow.send_raw(part)?;
         await_that(|| largest_query_buffer(&mut other) == count * 700_000);
     }

@@ -24,6 +24,7 @@ pub mod workload;
 use std::io::Write;
 
 use anyhow::{Context, Result};
+use features as _;
 pub use load::histogram::Histogram;
 pub use load::template::Filling;
 use options::{Command, Options};

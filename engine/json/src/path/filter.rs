@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::select::Walk;
 use super::{Expression, Relation};
@@ -16,7 +16,7 @@ const CONSTANTS_MAX: usize = 32;
 /// The result of an expression.
 pub(super) enum Term<'a> {
     /// The matches of a query, or one borrowed value. None at all is RFC 9535's Nothing.
-    Nodes(SmallVec<[Value<'a>; 1]>),
+    Nodes(SmallVec<Value<'a>, 1>),
     Logical(bool),
     Owned(Packed),
     /// An array of computed results.
@@ -25,7 +25,7 @@ pub(super) enum Term<'a> {
 
 impl<'a> Term<'a> {
     pub(super) fn of(value: Option<Value<'a>>) -> Term<'a> {
-        Term::Nodes(value.map_or_else(SmallVec::new, |value| smallvec![value]))
+        Term::Nodes(value.map_or_else(SmallVec::new, |value| SmallVec::inline([value])))
     }
 
     pub(super) fn single(&self) -> Option<Value<'_>> {
@@ -132,7 +132,7 @@ impl<'a> Walk<'a, '_> {
                     self.values(segments, if *is_absolute { self.root } else { current })?;
                 match nodes.len() {
                     ..=1 => Term::of(nodes.first().copied()),
-                    _ => Term::Nodes(SmallVec::from_vec(nodes.into_vec())),
+                    _ => Term::Nodes(SmallVec::from(nodes.into_vec())),
                 }
             }
             Expression::Call(function, arguments) => {

@@ -29,7 +29,7 @@ pub struct Match<'a> {
     pub location: Location,
 }
 
-pub type Matches<'a> = SmallVec<[Match<'a>; 1]>;
+pub type Matches<'a> = SmallVec<Match<'a>, 1>;
 
 #[derive(Debug)]
 enum Form {
@@ -122,7 +122,7 @@ impl Path {
         &self,
         root: Value<'a>,
         budget: &mut Budget,
-    ) -> Result<SmallVec<[Value<'a>; 1]>> {
+    ) -> Result<SmallVec<Value<'a>, 1>> {
         match &self.form {
             Form::Fixed(location) => {
                 budget.spend(root.lookup_steps() + location.0.len())?;

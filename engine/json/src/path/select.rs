@@ -27,7 +27,7 @@ pub(super) struct Walk<'a, 'b> {
 }
 
 enum Found<'a> {
-    Values(SmallVec<[Value<'a>; 1]>),
+    Values(SmallVec<Value<'a>, 1>),
     /// With the location of the current value.
     Matches(Matches<'a>, Location),
 }
@@ -48,7 +48,7 @@ impl<'a, 'b> Walk<'a, 'b> {
         &mut self,
         segments: &[Segment],
         from: Value<'a>,
-    ) -> Result<SmallVec<[Value<'a>; 1]>> {
+    ) -> Result<SmallVec<Value<'a>, 1>> {
         let mut found = Found::Values(SmallVec::new());
         self.visit(segments, from, &mut found)?;
         let Found::Values(values) = found else { unreachable!("the variant never changes") };

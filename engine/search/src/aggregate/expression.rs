@@ -123,9 +123,10 @@ impl<'a> Parser<'a> {
             ));
         }
         Ok(match ["(", "!", "-", "+", "@", "$", "\"", "'"].into_iter().find(|it| self.accept(it)) {
-            Some("(") => Some(self.binary(0, depth)?)
-                .filter(|_| self.accept(")"))
-                .ok_or_else(|| self.error())?,
+            Some("(") => {
+                let inner = self.binary(0, depth)?;
+                self.accept(")").then_some(inner).ok_or_else(|| self.error())?
+            }
             Some("!") => Expression::Call("!", vec![self.operand(depth + 1)?]),
             Some(sign @ ("-" | "+")) => Expression::Call(
                 sign,

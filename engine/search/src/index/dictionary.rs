@@ -27,7 +27,7 @@ pub(crate) struct Dictionary<T> {
     entries: Vec<Vec<(Token, T)>>,
     len: usize,
     /// The hash and position of each entry.
-    tables: SmallVec<[HashTable<(u32, u32)>; 1]>,
+    tables: SmallVec<HashTable<(u32, u32)>, 1>,
     hasher: RandomState,
     /// For each page, the positions of its older entries, by word. The first pattern sorts them.
     sorted: Vec<OnceCell<Vec<u16>>>,
@@ -46,7 +46,7 @@ impl<T: Default> Dictionary<T> {
     pub(crate) fn intern(&mut self, word: &[u8], bytes: &mut usize) -> usize {
         let hash = self.hasher.hash_one(word) as u32;
         self.position(hash, word).unwrap_or_else(|| {
-            let (word, at) = (Token::from_slice(word), self.len);
+            let (word, at) = (Token::from(word), self.len);
             self.entries.resize_with(at / SHORT_PAGE_LEN + 1, Vec::new);
             self.tables.resize_with(at / TABLE_LEN + 1, HashTable::new);
             self.sorted.resize_with(at / PAGE_LEN + 1, OnceCell::new);
@@ -164,13 +164,13 @@ pub(super) fn head(text: &[u8]) -> u64 {
 }
 
 /// Appends to a posting list, and returns the growth in bytes.
-pub(super) fn post<T, const N: usize>(list: &mut SmallVec<[T; N]>, item: T) -> usize {
+pub(super) fn post<T, const N: usize>(list: &mut SmallVec<T, N>, item: T) -> usize {
     let before = heap_bytes(list);
     list.push(item);
     heap_bytes(list) - before
 }
 
-fn heap_bytes<T, const N: usize>(list: &SmallVec<[T; N]>) -> usize {
+fn heap_bytes<T, const N: usize>(list: &SmallVec<T, N>) -> usize {
     usize::from(list.spilled()) * list.capacity() * size_of::<T>()
 }
 

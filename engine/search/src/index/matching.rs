@@ -337,7 +337,7 @@ impl<'a> Matcher<'a> {
 
     /// Clauses with posting lists come first, and narrow the work of the others.
     fn intersection(&mut self, all: &[Node], candidates: Candidates<'_>) -> Option<Vec<Match>> {
-        let mut ordered: SmallVec<[&Node; 8]> = all.iter().collect();
+        let mut ordered: SmallVec<&Node, 8> = all.iter().collect();
         ordered.sort_by_key(|node| match node.uncounted() {
             Node::Term(_) | Node::Phrase { .. } => 0,
             Node::Numbers { .. } => 2,
@@ -432,7 +432,7 @@ impl<'a> Matcher<'a> {
 
     /// Takes a step to read each slot, and then one for each range of documents.
     fn phrase(&mut self, slots: &[Vec<usize>], slop: u32, in_order: bool) -> Option<Vec<Match>> {
-        let mut lists: SmallVec<[_; 4]> = self.progress.phrase.drain(..).map(Cow::from).collect();
+        let mut lists: SmallVec<_, 4> = self.progress.phrase.drain(..).map(Cow::from).collect();
         lists.resize(slots.len(), Cow::default());
         let count = slots.len() + self.segment.len().div_ceil(PHRASE_DOCUMENTS);
         let matches = self.resumable_loop(count, |this, at, matches| {
@@ -486,7 +486,7 @@ impl<'a> Matcher<'a> {
         let start =
             |range| rarest.partition_point(|it| usize::from(it.doc) < range * PHRASE_DOCUMENTS);
         for doc in by_document(&rarest[start(range)..start(range + 1)]).map(|it| it[0].doc) {
-            let mut found: SmallVec<[_; 4]> =
+            let mut found: SmallVec<_, 4> =
                 lists.iter().map_while(|list| occurrences_in(list, doc)).collect();
             self.allowance.spend(found.iter().map(|it| 30 + it.len() * found.len()).sum());
             if self.allowance.is_spent() {

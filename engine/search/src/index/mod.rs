@@ -418,7 +418,7 @@ impl<'a> VectorReader<'a> {
     pub(crate) fn prefetch(&self, ids: impl Iterator<Item = DocId>) {
         let keys = ids.take(16).map(|id| self.segments[id.slot()].key(id.local()));
         self.source.prefetch(
-            &keys.collect::<smallvec::SmallVec<[_; 16]>>(),
+            &keys.collect::<smallvec::SmallVec<_, 16>>(),
             &self.schema.fields[self.field].identifier,
         );
     }

@@ -20,7 +20,7 @@ enum Relation {
     Derived,
 }
 
-type Lists<'a> = SmallVec<[(&'a Postings, Relation); 4]>;
+type Lists<'a> = SmallVec<(&'a Postings, Relation), 4>;
 
 impl<'a> Matcher<'a> {
     /// The occurrences of a term in its fields. Also the number of their documents, if that is

@@ -75,7 +75,7 @@ pub(crate) struct Norms {
 /// The occurrences of a word, and of the words that have it as their stem or sound.
 #[derive(Default)]
 pub(crate) struct Postings {
-    pub occurrences: SmallVec<[Occurrence; 2]>,
+    pub occurrences: SmallVec<Occurrence, 2>,
     pub documents: u16,
     pub has_derived: bool,
     /// The position of the word's own stem, plus one. 0 while it is unknown.
@@ -94,7 +94,7 @@ pub(crate) struct Occurrence {
 /// Only the parts for the field's type are used.
 #[derive(Default)]
 pub(crate) struct Column {
-    pub tags: Dictionary<SmallVec<[u16; 8]>>,
+    pub tags: Dictionary<SmallVec<u16, 8>>,
     /// The document of each number, point or shape.
     pub docs: Vec<u16>,
     pub numbers: Vec<f64>,

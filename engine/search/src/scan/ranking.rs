@@ -29,7 +29,7 @@ pub(super) struct Rank {
 pub(super) struct Hit {
     pub rank: Rank,
     ordinal: u64,
-    pub key: SmallVec<[u8; 32]>,
+    pub key: SmallVec<u8, 32>,
     pub id: DocId,
     score_bits: u32,
     distance_bits: u64,
@@ -72,9 +72,9 @@ impl Rank {
     }
 
     /// Compares as the rank does.
-    pub(super) fn to_bytes(&self) -> SmallVec<[u8; 16]> {
-        let mut bytes = SmallVec::from_slice(&self.number.to_be_bytes());
-        bytes.extend_from_slice(self.text.as_deref().unwrap_or_default());
+    pub(super) fn to_bytes(&self) -> SmallVec<u8, 16> {
+        let mut bytes = SmallVec::from(self.number.to_be_bytes());
+        bytes.extend(self.text.as_deref().unwrap_or_default());
         bytes
     }
 }

@@ -43,7 +43,7 @@ impl EdgeTree {
         let ray = AABB::from_corners(point.into(), (f64::MAX, point.y).into());
         let mut is_inside = false;
         *ns += SEARCH_NS;
-        for edge in self.edges.locate_in_envelope_intersecting(&ray).map(Edge::geom) {
+        for edge in self.edges.locate_in_envelope_intersecting(ray).map(Edge::geom) {
             *ns += EDGE_NS;
             if edge.intersects(&point) {
                 return CoordPos::OnBoundary;
@@ -59,7 +59,7 @@ impl EdgeTree {
     pub(crate) fn relate(&self, other: &Polygon, relation: Relation, ns: &mut usize) -> bool {
         for theirs in edges_of(other) {
             *ns += SEARCH_NS + self.ring_points.len();
-            for ours in self.edges.locate_in_envelope_intersecting(&theirs.envelope()) {
+            for ours in self.edges.locate_in_envelope_intersecting(theirs.envelope()) {
                 *ns += EDGE_NS;
                 let decides = match relation {
                     Relation::Within => leaves(&theirs, ours),

@@ -15,7 +15,7 @@ use crate::index::segment::DocId;
 pub(super) type Centroid = Box<[u16]>;
 
 /// For each block, a bit for each code to scan. If it is empty, all codes are scanned.
-pub(super) type Selection = SmallVec<[u32; 16]>;
+pub(super) type Selection = SmallVec<u32, 16>;
 
 /// A rotated vector, prepared for comparisons with codes.
 #[derive(Debug)]

@@ -34,9 +34,9 @@ pub struct Observed<'a> {
 /// The state of a command's keys before it ran.
 pub struct Observation<'a> {
     command: Observed<'a>,
-    keys: SmallVec<[Key; 2]>,
+    keys: SmallVec<Key, 2>,
     /// The shards of the keys, each with the length of its notices.
-    notice_offsets: SmallVec<[(usize, usize); 2]>,
+    notice_offsets: SmallVec<(usize, usize), 2>,
     backlogs: Vec<streams::Backlog>,
 }
 
@@ -63,7 +63,7 @@ struct Shape {
 impl<'a> Observation<'a> {
     pub fn begin(shards: &Shards, mut command: Observed<'a>) -> Observation<'a> {
         let mut keys = SmallVec::new();
-        let mut notice_offsets = SmallVec::<[(usize, usize); 2]>::new();
+        let mut notice_offsets = SmallVec::<(usize, usize), 2>::new();
         for (at, db) in command.keys() {
             let shard_index = shards.shard_of(command.args.at(at));
             let Some(shard) = shards.get(shard_index) else { continue };
@@ -113,7 +113,7 @@ impl<'a> Observation<'a> {
 
     fn emit_events(&self, shards: &mut Shards) {
         let (command, mut changed) = (&self.command, self.changed_keys(shards));
-        let mut events = SmallVec::<[_; 4]>::new();
+        let mut events = SmallVec::<_, 4>::new();
         for key in &self.keys {
             let name = (key.db, shards.hash(command.args.at(key.arg_index)));
             let is_repeated = match changed.binary_search_by_key(&name, |(name, _)| *name) {
@@ -140,13 +140,13 @@ impl<'a> Observation<'a> {
     }
 
     /// Database and hash of the keys that the command changed, sorted, each with an unset flag.
-    fn changed_keys(&self, shards: &Shards) -> SmallVec<[((u16, u64), bool); 2]> {
+    fn changed_keys(&self, shards: &Shards) -> SmallVec<((u16, u64), bool), 2> {
         let notices = |(shard_index, offset): &(usize, usize)| {
             Some(shards.get(*shard_index)?.notices.since(*offset))
         };
         let all = self.notice_offsets.iter().filter_map(notices).flatten();
         let changes = all.filter(|(notice, ..)| matches!(notice, Notice::Changed(_)));
-        let mut changed: SmallVec<_> =
+        let mut changed: SmallVec<_, _> =
             changes.map(|(_, db, key)| ((db, shards.hash(key)), false)).collect();
         changed.sort_unstable();
         changed.dedup();
@@ -161,7 +161,7 @@ impl<'a> Observation<'a> {
 
 impl Observed<'_> {
     /// Position and database of each key, in the order of their events.
-    fn keys(&self) -> SmallVec<[(usize, u16); 2]> {
+    fn keys(&self) -> SmallVec<(usize, u16), 2> {
         let Observed { spec, args, db, .. } = *self;
         let database = |at| args.get(at).and_then(|word| parse::database(word).ok()).unwrap_or(db);
         match spec.name {

@@ -57,7 +57,7 @@ impl Area {
     }
 
     /// The cell of the center, and those of its neighbours that the area reaches.
-    pub(super) fn cells(&self) -> SmallVec<[Cell; 9]> {
+    pub(super) fn cells(&self) -> SmallVec<Cell, 9> {
         let Extent { longitudes, latitudes, radius_m } = self.extent();
         let mut depth = depth_for(radius_m, self.center.latitude);
         let middle = Cell::around(self.center, depth);

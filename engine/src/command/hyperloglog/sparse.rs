@@ -158,7 +158,7 @@ fn run_at(text: &[u8], at: usize) -> Option<Run> {
 }
 
 /// Encodes pairs of rank and length; empty runs are left out.
-fn encode(runs: &[(u8, usize)]) -> SmallVec<[u8; 8]> {
+fn encode(runs: &[(u8, usize)]) -> SmallVec<u8, 8> {
     let mut bytes = SmallVec::new();
     for run in runs {
         match *run {

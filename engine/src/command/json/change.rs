@@ -244,7 +244,7 @@ impl<'a> Plan<'a> {
         let done = call.space.edit_extension(call.args.at(1), &TYPE, Missing::Skip, |editor| {
             with_draft(editor, budget, |draft, root| {
                 let matches = Path::parse(self.path)?.matches(root, draft.edits.budget)?;
-                let mut answers: SmallVec<[_; 1]> =
+                let mut answers: SmallVec<_, 1> =
                     (0..matches.len()).map(|at| (at, Answer::WrongType)).collect();
                 if self.moves_elements {
                     answers

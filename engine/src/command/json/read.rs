@@ -19,7 +19,7 @@ const NO_OBJECT: CommandError = CommandError::new("ERR Path does not exist or no
 
 pub(crate) fn get(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
-        let (mut paths, mut args) = (SmallVec::<[&[u8]; 2]>::new(), call.args.iter_from(2));
+        let (mut paths, mut args) = (SmallVec::<&[u8], 2>::new(), call.args.iter_from(2));
         let (mut style, mut format) = (None::<Style<'_>>, Format::Text);
         while let Some(word) = args.next() {
             let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
@@ -235,7 +235,7 @@ fn get_several(out: &mut Output<'_, '_>, root: Value<'_>, paths: &[&[u8]]) -> Co
 
 /// The result of a path that may be an expression.
 enum Selection<'a> {
-    Values(SmallVec<[Value<'a>; 1]>),
+    Values(SmallVec<Value<'a>, 1>),
     Computed(Packed),
 }
 

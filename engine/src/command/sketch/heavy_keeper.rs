@@ -57,7 +57,9 @@ pub(super) fn find(draft: &mut Draft<'_>, item: &[u8]) -> Result<Option<usize>, 
     let (len, own) = (draft.fields[K] as usize * ENTRY_BYTES, fingerprint(item));
     draft.spend(1 + (len / 4 + item.len()) / STEP_BYTES)?;
     let heap = draft.bytes(entry_offset(&draft.fields, 0), len);
-    for (index, entry) in heap.chunks_exact(ENTRY_BYTES).map(Entry::decode).enumerate() {
+    for (index, entry) in
+        heap.as_chunks::<ENTRY_BYTES>().0.iter().map(|it| Entry::decode(it)).enumerate()
+    {
         if entry.fingerprint == own && name(draft, entry)? == item {
             return Ok(Some(index));
         }

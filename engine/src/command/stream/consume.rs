@@ -79,7 +79,7 @@ fn check_streams(
     read: &Read<'_>,
     group: &[u8],
     consumer: &[u8],
-) -> Result<SmallVec<[Option<Id>; 4]>, CommandError> {
+) -> Result<SmallVec<Option<Id>, 4>, CommandError> {
     let now_ms = call.space.now_ms();
     let mut starts = SmallVec::new();
     for (key, id) in read.streams() {

@@ -46,7 +46,7 @@ pub(super) fn range(
 }
 
 /// As in Redis, -0 becomes the integer 0.
-fn encode(member: &[u8], score: f64) -> SmallVec<[u8; 80]> {
+fn encode(member: &[u8], score: f64) -> SmallVec<u8, 80> {
     let integer = score as i64;
     // The significant bits, and one for the sign.
     let integer_bytes = (65 - (integer ^ (integer >> 63)).leading_zeros() as usize).div_ceil(8);
@@ -56,8 +56,8 @@ fn encode(member: &[u8], score: f64) -> SmallVec<[u8; 80]> {
     };
     let mut entry = SmallVec::new();
     entry.push(len as u8);
-    entry.extend_from_slice(&bytes[..len]);
-    entry.extend_from_slice(member);
+    entry.extend(&bytes[..len]);
+    entry.extend(member);
     entry
 }
 

@@ -55,7 +55,7 @@ impl OutputLimits {
             return Err("Wrong number of arguments in buffer limit configuration.".into());
         }
         let mut changed = *self;
-        for group in words.chunks_exact(4) {
+        for group in words.as_chunks::<4>().0 {
             let class = CLASSES
                 .iter()
                 .find(|(_, names)| names.iter().any(|name| name.eq_ignore_ascii_case(group[0])))

@@ -22,7 +22,7 @@ impl Config {
 
     /// The plain port and the TLS port, as far as they exist.
     pub fn client_ports(&self) -> impl Iterator<Item = u16> + use<> {
-        let plain = Some(self.port).filter(|_| self.has_plain_port());
+        let plain = self.has_plain_port().then_some(self.port);
         plain.into_iter().chain(Some(self.tls.port).filter(|port| *port != 0))
     }
 

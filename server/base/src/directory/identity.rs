@@ -354,7 +354,7 @@ pub fn random_seeds() -> Result<[u64; 4], StartError> {
         .and_then(|mut file| file.read_exact(&mut bytes))
         .map_err(|e| format!("cannot read /dev/urandom: {e}"))?;
     let mut seeds = [0u64; 4];
-    for (seed, chunk) in seeds.iter_mut().zip(bytes.chunks_exact(8)) {
+    for (seed, chunk) in seeds.iter_mut().zip(bytes.as_chunks::<8>().0) {
         *seed = chunk.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
     }
     Ok(seeds)

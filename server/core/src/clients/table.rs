@@ -45,7 +45,7 @@ impl Connections {
     pub(crate) fn try_admit(&mut self, clients_max: usize) -> bool {
         let add = |count| (count < clients_max).then_some(count + 1);
         let has_room =
-            self.node_counts.served.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+            self.node_counts.served.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         self.published_count += usize::from(has_room);
         has_room
     }

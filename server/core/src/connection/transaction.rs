@@ -74,7 +74,7 @@ fn padding_bytes(spec: &CommandSpec, args: Args<'_>) -> usize {
 pub struct Transaction {
     commands: Vec<OwnedArgs>,
     /// The distinct command specs.
-    pub specs: SmallVec<[&'static CommandSpec; 4]>,
+    pub specs: SmallVec<&'static CommandSpec, 4>,
     pub shards: ShardSet,
     /// Total size of the arguments, and an upper bound on their size in the log.
     pub bytes: usize,

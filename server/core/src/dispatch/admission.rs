@@ -308,7 +308,7 @@ impl Core {
             return self.run_locally(connection, spec, args, &[shard]);
         }
         let needed = match single_shard {
-            Some(shard) => ShardSet::from_slice(&[shard]),
+            Some(shard) => ShardSet::from([shard]),
             None => self.shards_of_operation(connection, spec, args),
         };
         if connection.replies.order.forwarded_shard.is_some()
@@ -343,7 +343,7 @@ impl Core {
                 self.waiting.enter(connection, Waiting::Shard { command, shard });
             }
             Route::Core { shard, .. } => {
-                self.queue_for_routing(connection, ShardSet::from_slice(&[shard]), args);
+                self.queue_for_routing(connection, ShardSet::from([shard]), args);
             }
             Route::Gather(needed) => self.queue_for_routing(connection, needed, args),
         }
@@ -390,7 +390,7 @@ impl Core {
             self.waiting.enter(connection, Waiting::for_release(args));
             return true;
         }
-        let mut linked = ShardSet::from_slice(needed);
+        let mut linked = ShardSet::from(needed);
         self.add_earlier_writes(connection, spec, &mut linked);
         if !starts_round && self.store.holds_all(&linked) {
             self.run_in_order(connection, (spec, args), needed);
@@ -451,7 +451,7 @@ impl Core {
         if may_forward(self, connection, spec, args) && !spec.is_per_endpoint() {
             self.forward(connection, (core, shard), spec, args);
         } else {
-            self.queue_for_routing(connection, ShardSet::from_slice(&[shard]), args);
+            self.queue_for_routing(connection, ShardSet::from([shard]), args);
         }
     }
 

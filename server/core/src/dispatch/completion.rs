@@ -77,7 +77,7 @@ impl Core {
         if silent {
             connection.replies.discard_part(part);
         }
-        let mut holds = smallvec::SmallVec::<[Hold; 4]>::new();
+        let mut holds = smallvec::SmallVec::<Hold, 4>::new();
         let unreleased = silent.then_some(&mut connection.unreleased);
         self.for_each_fence(id, unreleased, shards, |hold| holds.push(hold));
         connection.replies.hold_part(part, &holds);

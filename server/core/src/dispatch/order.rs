@@ -177,7 +177,7 @@ impl Core {
     ) {
         if self.orders_writes() && !spec.is_script() && may_write(connection, spec) {
             let transaction = connection.transaction.as_ref();
-            let written = ShardSet::from_slice(transaction.map_or(needed, |it| &it.shards));
+            let written = ShardSet::from(transaction.map_or(needed, |it| &it.shards));
             let mut linked = written.clone();
             self.add_earlier_writes(connection, spec, &mut linked);
             if linked.len() < 2 || self.earlier_writes(connection).is_empty() {

@@ -11,7 +11,7 @@ use crate::connection::subscriptions::Name;
 
 #[derive(Default)]
 pub(super) struct Channels<T> {
-    by_hash: BTreeMap<u64, SmallVec<[(Name, T); 1]>>,
+    by_hash: BTreeMap<u64, SmallVec<(Name, T), 1>>,
     len: usize,
 }
 
@@ -50,7 +50,7 @@ impl<T: Default> Channels<T> {
     pub(crate) fn retain_one(&mut self, name: &[u8], mut change: impl FnMut(&mut T) -> bool) {
         let Entry::Occupied(mut bucket) = self.by_hash.entry(hash(name)) else { return };
         let len_before = bucket.get().len();
-        bucket.get_mut().retain(|(key, value)| **key != *name || change(value));
+        bucket.get_mut().retain_mut(|(key, value)| **key != *name || change(value));
         self.len -= len_before - bucket.get().len();
         if bucket.get().is_empty() {
             bucket.remove();

@@ -33,7 +33,7 @@ pub struct Delivery {
     from_core: u16,
     sequence: u64,
     /// The matching channel and patterns that have subscribers on this core.
-    topics: SmallVec<[(Kind, Name); 1]>,
+    topics: SmallVec<(Kind, Name), 1>,
     /// Progress in this window: the topics completed, and the last client served of the next topic.
     topics_done: usize,
     last_served: Option<ConnId>,

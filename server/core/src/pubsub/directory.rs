@@ -27,7 +27,7 @@ pub struct Topic {
     /// subscribed.
     pub own: BTreeMap<ConnId, u64>,
     /// Subscriber counts of the other cores, where not zero.
-    other_cores: SmallVec<[(u16, u64); 2]>,
+    other_cores: SmallVec<(u16, u64), 2>,
 }
 
 impl Topic {
@@ -87,7 +87,7 @@ pub struct Recipients {
     /// Matching subscriptions. A client counts once per subscription.
     pub count: u64,
     /// Other cores with a matching subscription.
-    pub cores: SmallVec<[u16; 4]>,
+    pub cores: SmallVec<u16, 4>,
     /// Whether this core has a matching subscription.
     pub own: bool,
 }
@@ -216,20 +216,14 @@ mod tests {
         directory.add(Kind::Channel, &news, Subscriber::Core(2));
         directory.add(Kind::Pattern, &topics, Subscriber::Core(1));
         let recipients = directory.reach(Kind::Channel, b"news");
-        assert_eq!(
-            recipients,
-            Recipients { count: 4, cores: SmallVec::from_slice(&[2, 1]), own: true }
-        );
+        assert_eq!(recipients, Recipients { count: 4, cores: SmallVec::from([2, 1]), own: true });
         assert_eq!(directory.reach(Kind::Shard, b"news"), Recipients::default());
         assert_eq!(directory.channels_like(Kind::Channel, Some(b"*s")), [&news]);
         assert_eq!(directory.reach(Kind::Channel, b"nobody").count, 1);
         directory.remove(Kind::Channel, b"news", Subscriber::Own(conn(1), 0));
         directory.remove(Kind::Channel, b"news", Subscriber::Core(2));
         let recipients = directory.reach(Kind::Channel, b"news");
-        assert_eq!(
-            recipients,
-            Recipients { count: 2, cores: SmallVec::from_slice(&[2, 1]), own: false }
-        );
+        assert_eq!(recipients, Recipients { count: 2, cores: SmallVec::from([2, 1]), own: false });
         directory.remove(Kind::Channel, b"news", Subscriber::Core(2));
         directory.remove(Kind::Pattern, b"n*", Subscriber::Core(1));
         assert_eq!(directory.channel_count(Kind::Channel) + directory.pattern_count(), 0);

@@ -45,7 +45,7 @@ pub(super) struct TrackingTable {
 pub(super) struct Readers {
     pub key: Name,
     /// Sorted.
-    pub clients: SmallVec<[Client; 1]>,
+    pub clients: SmallVec<Client, 1>,
 }
 
 struct TrackedKey(Box<Readers>);

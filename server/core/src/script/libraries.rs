@@ -104,8 +104,8 @@ fn libraries_only_in<'a>(
     table.difference(other).filter_map(|(name, record)| Some((name, Library::decode(record)?)))
 }
 
-fn lower_case(name: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut name = SmallVec::from_slice(name);
+fn lower_case(name: &[u8]) -> SmallVec<u8, 64> {
+    let mut name = SmallVec::from(name);
     name.make_ascii_lowercase();
     name
 }

@@ -20,7 +20,7 @@ use crate::mesh::message::Message;
 use crate::metrics::stages::TurnEnd;
 
 /// Shards, each with the index of an entry.
-pub(crate) type Fences = smallvec::SmallVec<[(u16, u64); 4]>;
+pub(crate) type Fences = smallvec::SmallVec<(u16, u64), 4>;
 
 impl Store {
     /// Schedules a local shard's open entry to be closed at the end of this iteration.

@@ -60,7 +60,7 @@ impl Store {
             }
         }
         if spec.has(SYSTEM) {
-            return ShardSet::from_slice(&[SYSTEM_SHARD]);
+            return ShardSet::from([SYSTEM_SHARD]);
         }
         let (spec, args) = dry_run_deletion(spec, args).unwrap_or((spec, args));
         if spec.has(SHARD_CURSOR) {
@@ -73,7 +73,7 @@ impl Store {
             return needed;
         }
         if self.shards.are_spread() && spec.is(Property::RoutedByFirstKey) {
-            return ShardSet::from_slice(&[self.shards.shard_of(args.at(1)) as u16]);
+            return ShardSet::from([self.shards.shard_of(args.at(1)) as u16]);
         }
         if let Some(links) = self.shards.links() {
             links

@@ -200,7 +200,7 @@ impl<'a> Reader<'a> {
 
 /// One `\uXXXX`, or a surrogate pair of them.
 fn read_unicode(text: &[u8]) -> Option<(char, usize)> {
-    let units = text.chunks_exact(6).map_while(|escape| {
+    let units = text.as_chunks::<6>().0.iter().map_while(|escape| {
         let mut digits = escape.strip_prefix(b"\\u")?.iter();
         digits.try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)? as u16))
     });

@@ -92,7 +92,7 @@ pub(crate) fn recover_disk_of(
     newest.check(&tails)?;
     newest.check_checkpoints(&tails, &bases.indexes())?;
     let covered: Vec<_> = files.iter().map(Files::newest).collect();
-    disk.newest = Newest::of(&tails, Some(&covered[..]).filter(|_| !identity.is_member()));
+    disk.newest = Newest::of(&tails, (!identity.is_member()).then_some(&covered[..]));
     disk.reach = Reach::default();
     check_released(&tails, &bases).map_err(|error| error.to_string())?;
     let (shards, replayed) = apply_in_order(&mut logs, &bases, shards, &config.engine_settings())

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use harness::client::encode;
 use harness::{Client, Cluster, Value};
-use redis::{Commands, Connection, ConnectionInfo, ProtocolVersion, pipe};
+use redis::{Commands, Connection, ConnectionInfo, ProtocolVersion, RedisConnectionInfo, pipe};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
 /// Exceeded only if something hangs.
@@ -20,8 +20,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn connect(cluster: &Cluster, place: usize, protocol: ProtocolVersion) -> Connection {
     let address = cluster.servers[place].as_ref().unwrap().address();
-    let mut info: ConnectionInfo = format!("redis://{address}/").parse().unwrap();
-    info.redis.protocol = protocol;
+    let info: ConnectionInfo = format!("redis://{address}/").parse().unwrap();
+    let info = info.set_redis_settings(RedisConnectionInfo::default().set_protocol(protocol));
     redis::Client::open(info).unwrap().get_connection().unwrap()
 }
 
@@ -82,7 +82,7 @@ fn ordinary_use_of_a_node_that_follows() {
         let hash: HashMap<String, i64> = here.hgetall("hash").unwrap();
         assert_eq!(hash, HashMap::from([("a".into(), 1), ("b".into(), 2)]));
         assert_eq!(here.incr::<_, _, i64>("hash", 1).unwrap_err().code(), Some("WRONGTYPE"));
-        let keys: BTreeSet<String> = here.scan::<String>().unwrap().collect();
+        let keys: BTreeSet<String> = here.scan().unwrap().map(Result::unwrap).collect();
         assert!(["text", "count", "hash"].iter().all(|key| keys.contains(*key)), "{keys:?}");
 
         let (old, new): (String, i64) =

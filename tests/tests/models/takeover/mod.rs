@@ -350,6 +350,7 @@ impl Model for Takeover {
         }
     }
 
+    #[expect(clippy::needless_range_loop, reason = "a shard's number indexes every node")]
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         for shard in 0..SHARDS {
             let replica = |node: usize| &state.nodes[node].replicas[shard];

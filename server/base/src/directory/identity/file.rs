@@ -77,7 +77,7 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
 
 impl File {
     fn check(&self) -> String {
-        let File { format, cluster, node, shards, voters, directory, check: _, .. } = self;
+        let File { format, cluster, node, shards, voters, directory, .. } = self;
         let File { epoch, lost, met, addresses, election_timeout_ms, version, .. } = self;
         let mut text = format!("{format} {cluster} {node} {shards}");
         self.key.iter().for_each(|key| text += &format!(" key {key}"));

@@ -361,7 +361,7 @@ fn announced_endpoint(
         endpoint: ClientEndpoint { name, port },
         ..
     } = announcement;
-    let plain_port = Some(port).filter(|_| !announcement.is_tls_only);
+    let plain_port = (!announcement.is_tls_only).then_some(port);
     let host = name.unwrap_or_else(|| address.ip().to_canonical().to_string());
     Endpoint {
         node,

@@ -98,11 +98,8 @@ impl Replication {
         self.end_outdated_pause(context, layout.revision);
         self.settle_split(context);
         let is_willing = !context.lifecycle.is_draining() && !self.membership.is_excluded();
-        let count = if let Split::Asked(count) = layout.split {
-            Some(count).filter(|_| is_willing)
-        } else {
-            None
-        };
+        let count =
+            if let Split::Asked(count) = layout.split { is_willing.then_some(count) } else { None };
         self.prepare_split(context, archiving, layout.revision, count);
         for (from, revision, step) in std::mem::take(&mut self.split.node.inbox) {
             self.on_split_step(context, from, revision, step, count.map(|_| layout.revision));

@@ -21,7 +21,7 @@ pub(crate) struct ColdValues {
     /// `None` while the node has no value files, and is to write none.
     pub wake_ns: Option<u64>,
     /// By record, queued or in flight: the tickets of its waiters.
-    pub pending: HashMap<RecordId, SmallVec<[u64; 2]>>,
+    pub pending: HashMap<RecordId, SmallVec<u64, 2>>,
     pub pending_bytes: usize,
     pub queue: VecDeque<Read>,
     /// The number and size of the reads in flight.

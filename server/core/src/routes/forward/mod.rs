@@ -219,7 +219,7 @@ impl Core {
     fn execute_forwarded(&mut self, from: u16, header: &ForwardedHead, args: Args<'_>) {
         let needed = match header.spec.keys {
             [] => self.store.held_shards_needed(header.spec, args),
-            _ => ShardSet::from_slice(&[header.shard]),
+            _ => ShardSet::from([header.shard]),
         };
         let mut reply = std::mem::take(&mut self.waiting.forwards.reply_buffer);
         let recipient = Recipient::Remote { core: from, head: header, buffer: &mut reply };

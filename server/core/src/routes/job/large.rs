@@ -215,7 +215,7 @@ pub(crate) fn offload_forwarded(
     core.store.custody.deposit(Holder::Job(trip), loan);
     long_job.hand = ShardHold::Holds {
         trip,
-        held: ShardSet::from_slice(&[header.shard]),
+        held: ShardSet::from([header.shard]),
         since_ns: core.context.now.mono_ns,
         is_announced: false,
     };

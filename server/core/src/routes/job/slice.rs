@@ -382,7 +382,7 @@ impl<'a> JobSlice<'a> {
             && let Some(connection) = self.client.connection()
             && let earlier @ [_, ..] = self.core.earlier_writes(connection)
         {
-            self.enlist_shards(&ShardSet::from_slice(earlier), can_resume)?;
+            self.enlist_shards(&ShardSet::from(earlier), can_resume)?;
         }
         // The size limit of transactions. It also bounds the undo log, which can grow without
         // effects.

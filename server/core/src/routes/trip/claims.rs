@@ -200,7 +200,7 @@ impl Core {
     /// still run (`scatter::passing`).
     #[inline(never)]
     pub(crate) fn suspend_all_reserved(&mut self) {
-        for shard in ShardSet::from_slice(self.store.custody.reserved()) {
+        for shard in ShardSet::from(self.store.custody.reserved()) {
             if self.store.shards.holds(shard.into()) && !Fault::ReservedKeysExpire.is_injected() {
                 self.suspend_reserved(shard);
             }
