@@ -51,8 +51,8 @@ fn leader_and_followers_rewrite_their_removed_logs_and_checkpoints() {
             }
         }
     }
-    for place in 0..3 {
-        let server = cluster.servers[place].as_ref().unwrap();
+    for server in &cluster.servers[..3] {
+        let server = server.as_ref().unwrap();
         // Both cores must finish, since the last node to stop has no majority for a checkpoint.
         let mut pending = vec!["core=0", "core=1"];
         while !pending.is_empty() {
