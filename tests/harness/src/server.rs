@@ -46,20 +46,20 @@ pub fn binary() -> Result<PathBuf> {
         // Tests run in their package's directory; the name is relative to the workspace.
         return Ok(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path));
     }
-    let test = std::env::current_exe().context("where this program is")?;
-    // Tests are in target/PROFILE/deps; other programs are next to the binary.
-    let mut candidates = test.ancestors().skip(1).take(2).map(|folder| folder.join("quoring"));
-    match candidates.find(|path| path.is_file()) {
-        Some(path) => Ok(path),
-        None => bail!("no quoring beside {}; build it with: cargo build", test.display()),
-    }
+    built_program("quoring")
 }
 
-/// `quoring-ctl`, which `cargo test --workspace` builds beside the tests.
 pub fn ctl_binary() -> Result<PathBuf> {
+    built_program("quoring-ctl")
+}
+
+/// Finds a program of this build. Cargo puts tests somewhere below the folder of the programs.
+fn built_program(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe().context("where this program is")?;
-    // This test is in target/PROFILE/deps.
-    Ok(test.ancestors().nth(2).context("its folder")?.join("quoring-ctl"))
+    let mut candidates = test.ancestors().skip(1).map(|folder| folder.join(name));
+    candidates.find(|path| path.is_file()).with_context(|| {
+        format!("no {name} above {}; build it with: cargo build --workspace", test.display())
+    })
 }
 
 /// Runs `quoring-ctl`. Returns whether it succeeded, and its output.

@@ -144,8 +144,8 @@ fn the_script_of_the_page_grows_a_server_whose_clients_notice_nothing() {
     let writers = [0, 1, 2].map(|number| Writer::start(&server, number));
 
     let ports = [(); 5].map(|()| Port::reserve().unwrap());
-    let (binary, test) = (binary().unwrap(), std::env::current_exe().unwrap());
-    let programs = [binary.parent().unwrap(), test.ancestors().nth(2).unwrap()];
+    let programs = [binary().unwrap(), harness::server::ctl_binary().unwrap()];
+    let programs = programs.iter().map(|program| program.parent().unwrap());
     let mut script = give_key(&mut Command::new("/bin/sh"))
         .args(["-ec", &script_of_the_page(server.address().port(), &ports)])
         .env("PATH", std::env::join_paths(programs).unwrap())
