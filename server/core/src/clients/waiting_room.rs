@@ -132,7 +132,7 @@ impl WaitingRoom {
                 self.delayed_logins.insert((*until_ns, connection.client_id), conn);
             }
             Waiting::Release { .. }
-            | Waiting::Publishing(_)
+            | Waiting::Publishing
             | Waiting::Tunnel { until: TunnelWait::Local, .. } => self.poll(connection),
             // The job or read identifies the client to wake.
             Waiting::Script | Waiting::Search(_) | Waiting::Load { .. } => {}

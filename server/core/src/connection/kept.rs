@@ -65,7 +65,11 @@ impl Connection {
 
     /// Records a side effect of the current command, if the command's input is kept.
     pub(crate) fn keep_trace(&mut self, trace: impl FnOnce() -> Trace) {
-        let (kept, number) = (&mut self.replies.kept, self.replies.origin.count);
+        self.keep_trace_of(self.replies.origin.count, trace);
+    }
+
+    pub(super) fn keep_trace_of(&mut self, number: u64, trace: impl FnOnce() -> Trace) {
+        let kept = &mut self.replies.kept;
         if kept.boundaries.is_empty() {
             return;
         }

@@ -3,6 +3,7 @@
 
 mod affinity;
 pub mod filter;
+mod held_messages;
 mod kept;
 pub mod listener;
 pub mod login;
@@ -31,6 +32,7 @@ use engine::command::spec::CommandSpec;
 use engine::reply::{Protocol, Reply};
 use engine::table::alloc_size;
 use faults::Fault;
+use held_messages::HeldMessages;
 use listener::ObserverState;
 use login::Login;
 use pieces::SplitCommand;
@@ -96,6 +98,7 @@ pub struct Connection {
     /// Per local shard, the last log index on which a command without a reply depends. Kept until
     /// that entry is released (committed, along with the rest of its transaction).
     pub unreleased: Vec<(u16, u64)>,
+    pub(crate) messages: HeldMessages,
     pub name: Vec<u8>,
     pub library_name: Vec<u8>,
     pub library_version: Vec<u8>,
@@ -201,6 +204,7 @@ impl Connection {
             listening: ObserverState::default(),
             reply_mode: ReplyMode::On,
             unreleased: Vec::new(),
+            messages: HeldMessages::default(),
             name: Vec::new(),
             library_name: Vec::new(),
             library_version: Vec::new(),
@@ -437,6 +441,7 @@ impl Connection {
             + queued
             + self.waiting.memory_bytes()
             + self.watched.memory_bytes()
+            + self.messages.memory_bytes()
             + self.replies.memory_bytes()
             // All builds report the same size.
             + (size_of::<Connection>() - size_of::<ReplyCheck>())
@@ -533,7 +538,7 @@ impl Connection {
             Waiting::Script
                 | Waiting::Scatter { .. }
                 | Waiting::Delegation
-                | Waiting::Publishing(_)
+                | Waiting::Publishing
                 | Waiting::Answer
         );
         self.replies.has_held() || is_running && !faults::Fault::RunningJobDenied.is_injected()

@@ -6,7 +6,6 @@ use engine::command::call::ServedBy;
 use engine::keyspace::waiters::{Awaited, Reading};
 use replication::group::NodeId;
 
-use super::publication::Publication;
 use super::tunnel::TunnelWait;
 
 /// Why a connection's next command does not run yet.
@@ -40,8 +39,8 @@ pub enum Waiting {
     /// Its login waits, after failures from its address, or for the check of its token.
     /// SYNC schedules its commands this way too.
     Login { command: OwnedArgs, until_ns: u64 },
-    /// The transaction's publications wait until all earlier writes are released.
-    Publishing(Vec<Publication>),
+    /// Its next command waits until its messages are published, and subscribers have no backlog.
+    Publishing,
     /// It waits for the connection that proxies it to the leader.
     Tunnel { command: Option<OwnedArgs>, until: TunnelWait },
     /// Its script or large command runs over several event loop iterations.

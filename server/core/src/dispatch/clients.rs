@@ -408,6 +408,8 @@ impl Core {
         self.tunnels.end_tunnel(&mut self.context, &mut connection);
         self.cancel_wait(&mut connection);
         self.unwatch_all(&mut connection);
+        self.pubsub.publish_due(&mut self.context, &mut connection);
+        self.pubsub.drop_held(&mut connection);
         self.pubsub.defer_unsubscribe(&self.context, &mut connection);
         self.pubsub.remove_client(&mut self.context, &mut self.store.shards, &mut connection);
         let migrating = self.clients.migrations.forget(conn);
@@ -461,6 +463,8 @@ impl Core {
                 && !c.replies.has_held()
                 && c.replies.unsent_bytes() <= DRAINED_BYTES_MAX
         };
+        let is_away =
+            |c: &Connection| matches!(c.waiting, Waiting::Delegation | Waiting::Scatter { .. });
         match self.clients.connections.take(conn) {
             Some(mut connection) if can_notify_follower(&connection) => {
                 self.cancel_wait(&mut connection);
@@ -468,11 +472,14 @@ impl Core {
                 connection.closing = true;
                 self.reschedule_connection(connection);
             }
-            // Close later, so that a finished script or EXEC still publishes its messages.
+            // Close later, so that the commands that have run still publish their messages.
             Some(mut connection)
-                if matches!(connection.waiting, Waiting::Publishing(_) | Waiting::Delegation)
+                if (is_away(&connection) || !connection.messages.is_empty())
                     && !connection.replies.is_sending() =>
             {
+                if !is_away(&connection) && !matches!(connection.waiting, Waiting::Script) {
+                    self.cancel_wait(&mut connection);
+                }
                 connection.closing = true;
                 connection.unheard = true;
                 self.reschedule_connection(connection);

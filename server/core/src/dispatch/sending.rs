@@ -33,6 +33,10 @@ impl Core {
             return;
         }
         connection.replies.open(|shard| released[usize::from(shard)]);
+        // A message leaves before the reply to its command. The next turn publishes it.
+        if connection.has_due_message() {
+            return self.clients.mark_dirty(conn);
+        }
         if connection.sync.is_running {
             return super::sync::intercept_replies(self, conn);
         }

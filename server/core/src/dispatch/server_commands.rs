@@ -131,6 +131,11 @@ impl Core {
         let Core { context, store, waiting, pubsub, fan_outs, replication, .. } = self;
         let (shards, epoch) = (&mut store.shards, replication.leadership.epoch().0);
         if spec.is_subscribe() {
+            // A client must not receive what it has published before it subscribed.
+            pubsub.publish_due(context, connection);
+            if !connection.messages.is_empty() && !in_exec {
+                return waiting.enter(connection, Waiting::for_release(args));
+            }
             let (update, output) = pubsub.subscribe(context, connection, (spec, epoch), args);
             pubsub.update_proxied_classes(context, shards, connection);
             fan_outs.reply_after_broadcast(context, waiting, connection, update, output);

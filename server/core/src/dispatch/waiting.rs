@@ -132,10 +132,6 @@ impl Core {
                         false => self.check_and_admit(&mut connection, command.as_args()),
                     }
                 }
-                Waiting::Publishing(publications) => {
-                    let Core { context, pubsub, waiting, .. } = self;
-                    pubsub.send_publications(context, waiting, &mut connection, publications)
-                }
                 _ => {}
             },
         }
@@ -158,9 +154,8 @@ impl Core {
                 !connection.has_unreleased(&self.store.released)
                     && !self.replication.are_commands_paused()
             }
-            Waiting::Publishing(_) => {
-                !connection.has_unreleased(&self.store.released)
-                    && !self.pubsub.delays_publisher(connection)
+            Waiting::Publishing => {
+                connection.messages.is_empty() && !self.pubsub.delays_publisher(connection)
             }
             Waiting::Tunnel { .. } if connection.is_tunnel_ready() => !self.has_core_backpressure(),
             Waiting::Tunnel { until: TunnelWait::Local, .. } => false,

@@ -8,7 +8,7 @@ impl Core {
     /// Whether no operation is queued, running, waiting to commit, or delivering its messages. A
     /// hand-over, growth and a split each wait for this on all cores.
     pub(crate) fn is_drained(&self) -> bool {
-        let Core { context, store, clients, waiting, trips, jobs, pubsub, .. } = self;
+        let Core { context, store, waiting, trips, jobs, pubsub, .. } = self;
         store.touched.is_empty()
             && store.gate.is_idle()
             && store.custody.is_idle()
@@ -22,7 +22,6 @@ impl Core {
             && waiting.forwards.has_run_all()
             && !waiting.awaits_shards()
             && pubsub.has_delivered_all()
-            && !clients.connections.iter().any(|it| matches!(it.waiting, Waiting::Publishing(_)))
     }
 
     /// Pauses writes for the archive's final cut until `until_ns`. A later call replaces that time.

@@ -102,6 +102,7 @@ impl Core {
         if !is_drained {
             self.replication.cancel_subscriber_moves();
         }
+        self.clients.connections.iter_mut().for_each(|it| self.pubsub.drop_held(it));
         self.begin_deposition(epoch, is_drained);
         if !is_drained {
             self.close_inbound_tunnels(|_| true);
@@ -140,6 +141,7 @@ impl Core {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         self.cancel_wait(&mut connection);
         self.unwatch_all(&mut connection);
+        self.pubsub.drop_held(&mut connection);
         let error =
             if Fault::DoubtDenied.is_injected() { "CLUSTERDOWN Try again" } else { IN_DOUBT };
         for _ in 0..connection.replies.replace_all(error) {

@@ -7,7 +7,7 @@
 //!
 //! - [`directory`]: a core's index of subscriptions.
 //! - [`subscribe`]: SUBSCRIBE, UNSUBSCRIBE and their variants; cleanup on disconnect.
-//! - [`publish`]: PUBLISH, and its wait for earlier writes. [`command`]: PUBSUB.
+//! - [`publish`]: PUBLISH, and messages that await writes. [`command`]: PUBSUB.
 //! - [`deliver`]: writes messages to subscribers, a bounded amount per event loop pass.
 //! - `nodes`: messages between nodes, with per-shard leaders.
 //!
@@ -70,6 +70,9 @@ pub struct Pubsub {
     backlog_cleared: bool,
     /// Subscribers that have published resume once this message is delivered.
     awaited_sequence: Option<u64>,
+    /// Clients that may hold messages until their writes are released, and the size of those.
+    holders: Vec<ConnId>,
+    held_bytes: usize,
     /// Messages published by the running transaction.
     pub(crate) transaction_messages: Vec<Publication>,
     /// By core: bytes of its publications that this turn has delivered here.
@@ -133,6 +136,7 @@ impl Pubsub {
     /// Whether all messages and events of this core are in their subscribers' buffers, on any core.
     pub(crate) fn has_delivered_all(&self) -> bool {
         self.undelivered_bytes == 0
+            && self.held_bytes == 0
             && self.deliveries.is_empty()
             && self.unreleased_events.queues.values().all(|queue| queue.is_empty())
     }

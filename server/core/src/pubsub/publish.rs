@@ -1,18 +1,22 @@
 //! PUBLISH and SPUBLISH. A message is delivered only after its client's earlier writes are released
-//! (committed on all their shards), so subscribers can read them and they cannot be lost.
+//! (committed on all their shards), so subscribers can read them and they cannot be lost. Until then
+//! the connection holds the message, and its next commands run.
 
 use std::sync::Arc;
 
+use base::limits::PUBLISHED_BYTES_MAX;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::reply::Reply;
 use faults::Fault;
 
 use super::Pubsub;
+use crate::clients::table::Connections;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::publication::Publication;
 use crate::connection::replies::kept::Trace;
+use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
 use crate::mesh::message::Message;
@@ -28,26 +32,22 @@ impl Pubsub {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        if must_await_commit(store, connection) || self.is_full() {
+        let publication = Publication::from_command(spec, args);
+        let must_hold = self.must_hold(context, store, connection);
+        // A shard channel may move to another node, together with its subscribers.
+        if self.is_full() || must_hold && self.spans_nodes && publication.kind == Kind::Shard {
             return waiting.enter(connection, Waiting::for_release(args));
         }
-        let count = self.publish_to_cluster(context, Publication::from_command(spec, args));
+        let count = if must_hold {
+            let count = self.count_receivers(publication.kind, publication.channel());
+            self.hold(connection, publication);
+            count
+        } else {
+            connection.keep_trace(|| Trace::Published);
+            self.publish_for(context, connection, publication)
+        };
         connection.reply(|reply| reply.integer(count as i64));
-        self.await_own_messages(waiting, connection);
-    }
-
-    /// A subscriber gets its own messages before its next command runs, which may be UNSUBSCRIBE.
-    #[inline]
-    fn await_own_messages(&mut self, waiting: &mut WaitingRoom, connection: &mut Connection) {
-        if connection.is_subscribed() {
-            waiting.enter(connection, Waiting::Publishing(Vec::new()));
-            self.awaited_sequence = Some(self.last_sequence);
-        }
-    }
-
-    /// Whether a client in `Waiting::Publishing` must go on waiting for deliveries.
-    pub(crate) fn delays_publisher(&self, connection: &Connection) -> bool {
-        self.is_full() || self.awaited_sequence.is_some() && connection.is_subscribed()
+        self.pace_publisher(waiting, connection);
     }
 
     pub(crate) fn queue_publication(
@@ -67,13 +67,11 @@ impl Pubsub {
         reply: &mut Reply<'_>,
     ) {
         let publication = Publication::from_command(spec, args);
-        let recipients = self.directory.reach(publication.kind, publication.channel());
+        reply.integer(self.count_receivers(publication.kind, publication.channel()) as i64);
         self.transaction_messages.push(publication);
-        reply.integer(recipients.count as i64);
     }
 
-    /// Publishes a finished transaction's messages. The client waits until its writes are released
-    /// and there is no backlog.
+    /// Publishes a finished transaction's messages, or holds them until it is released.
     pub(crate) fn publish_after_commit(
         &mut self,
         context: &mut Context,
@@ -81,31 +79,120 @@ impl Pubsub {
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
     ) {
-        let publications = std::mem::take(&mut self.transaction_messages);
-        if publications.is_empty() {
+        if self.transaction_messages.is_empty() {
             return;
         }
-        if must_await_commit(store, connection) || self.is_full() {
-            waiting.enter(connection, Waiting::Publishing(publications));
-        } else {
-            self.send_publications(context, waiting, connection, publications);
+        let must_hold = self.must_hold(context, store, connection);
+        for publication in std::mem::take(&mut self.transaction_messages) {
+            if must_hold {
+                self.hold(connection, publication);
+            } else {
+                connection.keep_trace(|| Trace::Published);
+                self.publish_for(context, connection, publication);
+            }
+        }
+        self.pace_publisher(waiting, connection);
+    }
+
+    pub(crate) fn count_receivers(&self, kind: Kind, channel: &[u8]) -> u64 {
+        self.directory.reach(kind, channel).count
+    }
+
+    /// Whether a client's next message has to wait for its writes. If not, its earlier messages
+    /// have been published.
+    fn must_hold(
+        &mut self,
+        context: &mut Context,
+        store: &Store,
+        connection: &mut Connection,
+    ) -> bool {
+        let has_unreleased = connection.has_unreleased(&store.released);
+        self.publish_due(context, connection);
+        has_unreleased && !Fault::HeardUnreleased.is_injected()
+    }
+
+    /// Keeps a message until all replies that the client is owed so far are ready.
+    pub(crate) fn hold(&mut self, connection: &mut Connection, publication: Publication) {
+        self.held_bytes += publication.bytes();
+        if !std::mem::replace(&mut connection.messages.is_listed, true) {
+            self.holders.push(connection.id);
+        }
+        connection.hold_message(publication);
+    }
+
+    /// Whether a client's next commands may run before its messages are delivered.
+    pub(crate) fn lets_publisher_continue(&self, connection: &Connection) -> bool {
+        // A subscriber gets its own messages before its next command, which may be UNSUBSCRIBE.
+        !connection.is_subscribed()
+            && !self.is_full()
+            && self.held_bytes <= PUBLISHED_BYTES_MAX
+            // Further commands without replies would keep the message waiting.
+            && connection.unreleased.is_empty()
+            // The keyspace events of later writes would overtake the message.
+            && self.wanted_classes().is_empty()
+    }
+
+    fn pace_publisher(&self, waiting: &mut WaitingRoom, connection: &mut Connection) {
+        let is_pending = !connection.messages.is_empty() || self.delays_publisher(connection);
+        if is_pending && !self.lets_publisher_continue(connection) {
+            waiting.enter(connection, Waiting::Publishing);
         }
     }
 
-    pub(crate) fn send_publications(
+    /// Whether a client in `Waiting::Publishing` must go on waiting.
+    pub(crate) fn delays_publisher(&self, connection: &Connection) -> bool {
+        self.is_full() || self.awaited_sequence.is_some() && connection.is_subscribed()
+    }
+
+    /// Publishes the held messages of all clients whose writes have been released.
+    #[inline]
+    pub(crate) fn publish_held(
         &mut self,
         context: &mut Context,
-        waiting: &mut WaitingRoom,
-        connection: &mut Connection,
-        publications: Vec<Publication>,
+        store: &Store,
+        connections: &mut Connections,
     ) {
-        if !publications.is_empty() {
-            connection.keep_trace(|| Trace::Published);
-            for it in publications {
-                _ = self.publish_to_cluster(context, it);
-            }
-            self.await_own_messages(waiting, connection);
+        if self.holders.is_empty() {
+            return;
         }
+        let mut holders = std::mem::take(&mut self.holders);
+        holders.retain(|conn| {
+            let Some(connection) = connections.get_mut(*conn) else { return false };
+            if !connection.messages.is_empty() {
+                connection.has_unreleased(&store.released);
+                self.publish_due(context, connection);
+            }
+            connection.messages.is_listed = !connection.messages.is_empty();
+            connection.messages.is_listed
+        });
+        self.holders = holders;
+    }
+
+    /// Publishes those of a client's held messages that no longer wait for anything.
+    pub(crate) fn publish_due(&mut self, context: &mut Context, connection: &mut Connection) {
+        while let Some(publication) = connection.take_due_message() {
+            self.held_bytes -= publication.bytes();
+            self.publish_for(context, connection, publication);
+        }
+    }
+
+    /// Drops a client's held messages, since the writes before them may be lost.
+    pub(crate) fn drop_held(&mut self, connection: &mut Connection) {
+        self.held_bytes -= connection.messages.clear();
+    }
+
+    /// Returns the number of matching subscriptions on this node.
+    fn publish_for(
+        &mut self,
+        context: &mut Context,
+        connection: &Connection,
+        publication: Publication,
+    ) -> u64 {
+        let count = self.publish_to_cluster(context, publication);
+        if connection.is_subscribed() {
+            self.awaited_sequence = Some(self.last_sequence);
+        }
+        count
     }
 
     /// Sends a message to all cores with subscribers. Returns the number of matching subscriptions.
@@ -171,8 +258,4 @@ impl Pubsub {
         }
         self.backlog_cleared = was_full && !self.is_full();
     }
-}
-
-fn must_await_commit(store: &Store, connection: &mut Connection) -> bool {
-    connection.has_unreleased(&store.released) && !Fault::HeardUnreleased.is_injected()
 }

@@ -307,7 +307,9 @@ pub(super) fn has_inline_writes(core: &Core, connection: &Connection) -> bool {
 }
 
 pub(super) fn may_share_trip(core: &Core, spec: &CommandSpec, args: Args<'_>) -> bool {
-    use ServerCommand::{Discard, Echo, Eval, Exec, Multi, Ping, Select, Time, Unwatch, Watch};
+    use ServerCommand::{
+        Discard, Echo, Eval, Exec, Multi, Ping, Publish, Select, Time, Unwatch, Watch,
+    };
     let is_valid = spec.arity_fits(args.len());
     if is_valid && matches!(spec.run, Run::Engine(_) | Run::Server(Eval | Exec | Multi)) {
         return !spec.has(BLOCKING | ADMIN);
@@ -317,7 +319,7 @@ pub(super) fn may_share_trip(core: &Core, spec: &CommandSpec, args: Args<'_>) ->
         && (!is_valid
             || matches!(
                 spec.run,
-                Run::Server(Discard | Echo | Ping | Select | Time | Unwatch | Watch)
+                Run::Server(Discard | Echo | Ping | Publish | Select | Time | Unwatch | Watch)
             )
             || spec.is(Property::SharesTrip))
 }

@@ -1,4 +1,4 @@
-//! Tests the pub/sub limits in `server/base/src/limits.rs`.
+//! Tests messages that wait for writes, and the pub/sub limits in `server/base/src/limits.rs`.
 
 use base::limits::{
     ANNOUNCED_BYTES_MAX, DELIVERED_BYTES_PER_TURN_MAX, DELIVERED_CLIENTS_PER_TURN_MAX,
@@ -7,6 +7,7 @@ use base::limits::{
 use harness::client::encode;
 
 use super::manual_node::{ManualDriver, config, key};
+use super::routes::{run, send};
 
 const MESSAGE_BYTES: usize = 1 << 20;
 
@@ -17,6 +18,79 @@ fn start(cores: usize, clients: u32) -> ManualDriver {
     driver.settle();
     assert_eq!(driver.replies(1), 1);
     driver
+}
+
+/// Runs the cores while the disk does not answer. Returns how many commands client 0 has run.
+fn run_without_disk(driver: &mut ManualDriver, cores: u16) -> usize {
+    let turns = |driver: &mut ManualDriver| (0..200).for_each(|n| _ = driver.turn(n % cores));
+    turns(driver);
+    send(driver, 2, "CLIENT LIST ID 1");
+    turns(driver);
+    let text = driver.text(2);
+    text.split_whitespace().find_map(|it| it.strip_prefix("tot-cmds=")?.parse().ok()).unwrap()
+}
+
+#[test]
+fn a_publisher_goes_on_while_its_messages_wait_for_its_writes() {
+    const ROUNDS: usize = 12;
+    let operations = [
+        "SET NEAR v; PUBLISH a #",
+        "SET FAR v; PUBLISH a #",
+        "SET NEAR v; PUBLISH a #; SET FAR v",
+        "MSET NEAR v FAR v; PUBLISH a #",
+        "MULTI; INCR NEAR; PUBLISH a #; INCR FAR; EXEC",
+    ];
+    for (cores, operation) in [1, 2].into_iter().flat_map(|it| operations.map(|op| (it, op))) {
+        let driver = &mut start(cores.into(), 3);
+        let pipeline = Vec::from_iter((0..ROUNDS).map(|n| operation.replace('#', &n.to_string())));
+        send(driver, 0, &pipeline.join("; "));
+        let count = ROUNDS * operation.split("; ").count();
+        assert_eq!(run_without_disk(driver, cores), count, "{cores} cores: {operation}");
+        assert_eq!(driver.text(1), "", "{cores} cores: {operation}");
+        driver.settle();
+        let messages = (0..ROUNDS).flat_map(|n| encode(&["message", "a", &n.to_string()]));
+        assert_eq!(driver.text(1).into_bytes(), Vec::from_iter(messages), "{operation}");
+        assert!(driver.text(0).matches(":1\r\n").count() >= ROUNDS, "{operation}");
+    }
+}
+
+#[test]
+fn a_client_does_not_receive_what_it_published_before_it_subscribed() {
+    for writes in ["SET NEAR v", "SET FAR v", "MSET NEAR v FAR v"] {
+        let driver = &mut start(2, 2);
+        let replies = run(driver, 0, &format!("{writes}; PUBLISH a early; SUBSCRIBE a"));
+        assert_eq!(replies, "+OK :1 *3 $9 subscribe $1 a :1 ");
+        assert!(driver.text(1).contains("early"));
+    }
+}
+
+#[test]
+fn a_message_waits_for_writes_that_have_no_reply() {
+    let driver = &mut start(1, 3);
+    send(driver, 0, "CLIENT REPLY OFF; SET NEAR v; PUBLISH a 1; SET NEAR w; PUBLISH a 2");
+    assert_eq!((run_without_disk(driver, 1), driver.replies(1)), (3, 0));
+    driver.settle();
+    assert_eq!(driver.replies(1), 2);
+}
+
+#[test]
+fn held_messages_take_bounded_memory() {
+    const MESSAGES: usize = 12;
+    let driver = &mut start(1, 3);
+    let publish = encode(&["PUBLISH", "a", &"x".repeat(MESSAGE_BYTES)]);
+    driver.send(0, [encode(&["SET", "k", "v"]), publish.repeat(MESSAGES)].concat());
+    assert_eq!(run_without_disk(driver, 1), 1 + PUBLISHED_BYTES_MAX / MESSAGE_BYTES);
+    driver.settle();
+    assert_eq!((driver.replies(0), driver.replies(1)), (1 + MESSAGES, MESSAGES));
+}
+
+#[test]
+fn a_killed_client_publishes_its_held_messages_and_pops_nothing() {
+    let driver = &mut start(1, 3);
+    send(driver, 0, "SET NEAR v; PUBLISH a held; BLPOP list 0");
+    assert_eq!(run_without_disk(driver, 1), 3);
+    assert_eq!(run(driver, 2, "CLIENT KILL ID 1; RPUSH list x; LLEN list"), ":1 :1 :1 ");
+    assert!(driver.closed.contains(&0) && driver.text(1).contains("held"));
 }
 
 /// A client pipelines PUBLISH commands, bare or each in a transaction.

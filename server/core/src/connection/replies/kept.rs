@@ -30,7 +30,7 @@ pub(crate) enum Trace {
     Rejected,
     /// The command blocked. `resolved` has its arguments with `$` replaced by stream ids.
     Blocked { resolved: Option<OwnedArgs>, deadline_ns: Option<u64> },
-    /// The command was a transaction or script that published messages.
+    /// The command has published messages.
     Published,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct KeptInput {
     pub bytes: Vec<u8>,
     /// Empty while nothing is kept.
     pub boundaries: VecDeque<Boundary>,
-    /// The traces in order, each with the number of its command.
+    /// The traces, each with the number of its command.
     pub traces: Vec<(u64, Trace)>,
     /// When a blocked command last ran again, with no earlier reply outstanding.
     pub woken_ns: u64,

@@ -112,7 +112,7 @@ fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
         && !connection.listening.is_bound_to_leader();
     match connection.waiting {
         _ if !is_plain => None,
-        Waiting::Nothing | Waiting::Delegation | Waiting::Publishing(_) => Some((0, 0)),
+        Waiting::Nothing | Waiting::Delegation | Waiting::Publishing => Some((0, 0)),
         Waiting::Shard { .. }
         | Waiting::Trip { .. }
         | Waiting::Order { .. }
@@ -271,16 +271,10 @@ fn may_run_again(open: &[KeptCommand], lost: &[KeptCommand]) -> bool {
         _ => command.spec.is_some_and(CommandSpec::changes_session),
     };
     let setup_count = lost.iter().enumerate().take_while(is_setup).count();
-    let mut in_multi = !open.is_empty();
     let is_clean = |command: &KeptCommand| match (command.server_command(), command.spec) {
         _ if command.traces.iter().any(|trace| matches!(trace, Trace::Published)) => false,
-        (Some(boundary @ (Multi | Exec | Discard)), _) => {
-            in_multi = matches!(boundary, Multi) && !command.is_rejected();
-            true
-        }
         _ if command.is_rejected() => true,
-        (Some(Select | Quit), _) | (_, None) => true,
-        (Some(Publish), _) => in_multi,
+        (Some(Multi | Exec | Discard | Publish | Select | Quit), _) | (_, None) => true,
         (_, Some(spec)) => acts_through_log(spec) || is_repeatable(spec) && !spec.changes_session(),
     };
     let repeated = if open.is_empty() { &lost[setup_count..] } else { lost };

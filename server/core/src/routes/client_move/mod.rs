@@ -145,6 +145,7 @@ fn is_movable(core: &Core, c: &mut Connection) -> bool {
         || c.listening.is_bound_to_leader()
         || !c.watched.is_empty()
         || c.export_id.is_some()
+        || c.messages.is_listed
         || c.polled;
     is_direct
         && c.replies.is_empty()

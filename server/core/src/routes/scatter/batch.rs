@@ -7,6 +7,7 @@ use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::events::streams;
 use engine::command::keys::needs_all_shards;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::category::{LIST, SORTEDSET, STREAM};
 use engine::command::spec::flag::{ADMIN, BLOCKING, DENYOOM, PROTECTED, WRITE};
@@ -51,6 +52,8 @@ pub(crate) struct BatchPlan<'a> {
     may_be_cold: bool,
     /// Whether time series have compaction rules, through which a command may reach other shards.
     has_links: bool,
+    /// Whether the client's next commands may run while it holds messages.
+    may_publish: bool,
     /// Keys that may wake blocked clients. Blocked clients are served only after the batch has run,
     /// so later operations on these keys cannot join it. The first `earlier_waking_keys` keys
     /// belong to operations before the current one.
@@ -81,6 +84,7 @@ impl<'a> BatchPlan<'a> {
             waking_keys,
             earlier_waking_keys: 0,
             has_links: core.store.shards.links().is_some(),
+            may_publish: core.pubsub.lets_publisher_continue(connection),
             may_be_cold: core.store.shards.may_have_cold_values,
         };
         match &connection.transaction {
@@ -92,7 +96,7 @@ impl<'a> BatchPlan<'a> {
                     args,
                 );
                 for args in queued.commands().iter().map(|command| command.as_args()) {
-                    plan.add(context, find_command(args).ok()?, args)?;
+                    plan.add_queued(context, find_command(args).ok()?, args)?;
                 }
             }
         }
@@ -160,7 +164,7 @@ impl<'a> BatchPlan<'a> {
                     (KeyLayout::without_keys(spec, Merge::Exec(queued)), args);
                 return Some(true);
             }
-            self.add(context, spec, args)?;
+            self.add_queued(context, spec, args)?;
         }
     }
 
@@ -169,8 +173,25 @@ impl<'a> BatchPlan<'a> {
         self.totals.commands += 1;
     }
 
+    /// Adds a command of a transaction.
+    fn add_queued(
+        &mut self,
+        context: &Context,
+        spec: &'static CommandSpec,
+        args: Args<'a>,
+    ) -> Option<()> {
+        // After a failover, a follower rebuilds the reply to EXEC from what the parts have logged.
+        if is_publish(spec) && self.connection.replies.origin.binding.is_some() {
+            return None;
+        }
+        self.add(context, spec, args)
+    }
+
     fn add(&mut self, context: &Context, spec: &'static CommandSpec, args: Args<'a>) -> Option<()> {
-        let key_layout = key_layout_of(spec, args)?;
+        let key_layout = match is_publish(spec) && self.may_publish && self.totals.writes {
+            true => KeyLayout::without_keys(spec, Merge::Publish),
+            false => key_layout_of(spec, args)?,
+        };
         if self.has_links
             && context.shared.series_links.leaves_shard((spec, args), context.shard_count())
         {
@@ -218,6 +239,10 @@ impl<'a> BatchPlan<'a> {
 /// The limit on the size of a scatter's arguments.
 pub(crate) fn scatter_bytes_max(context: &Context) -> usize {
     SCATTER_BYTES_MAX.min(context.config.entry.closed_bytes)
+}
+
+fn is_publish(spec: &CommandSpec) -> bool {
+    matches!(spec.run, Run::Server(ServerCommand::Publish)) && !spec.is(Property::ShardChannels)
 }
 
 fn key_layout_of(spec: &'static CommandSpec, args: Args<'_>) -> Option<KeyLayout> {

@@ -25,11 +25,14 @@ use std::sync::Arc;
 use base::limits::{
     READ_COLLECTION_NS_PER_CORE, READ_SCATTERS_SENT_MAX, SCATTER_BACKOFF_NS, SCATTERS_QUEUED_MAX,
 };
+use engine::reply::{Protocol, Reply};
 
 use self::split::{Batch, Merge, ReplyCursors};
 use self::state::{Scatters, SentScatter};
 use crate::connection::Connection;
+use crate::connection::publication::Publication;
 use crate::connection::replies::Hold;
+use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::context::COORDINATOR;
 use crate::context::Context;
@@ -41,6 +44,7 @@ use crate::mesh::message::Message;
 use crate::mesh::routing::scatter::{PartReplies, Refusal};
 use crate::metrics::counters::Counter;
 use crate::metrics::measure::Timing;
+use crate::pubsub::Pubsub;
 
 /// Sends this turn's scatters. Writes accumulate while earlier writes wait for a round. Reads
 /// accumulate only briefly, since the earlier reads may be waiting for a disk.
@@ -105,7 +109,7 @@ pub(crate) fn on_scheduled(core: &mut Core, id: u64) {
         connection.replies.order.record_write(resumption.written_shard.as_slice());
         if resumption.is_early {
             connection.replies.scattered_unsized += batch.unsized_replies;
-            resume_client(&mut connection, &sent, batch);
+            resume_client(&mut core.pubsub, &mut connection, &sent, batch);
             core.reschedule_connection(connection);
         } else {
             core.clients.connections.put_back(connection);
@@ -123,8 +127,13 @@ fn count_commands(context: &mut Context, sent: &mut SentScatter) {
     }
 }
 
-/// Removes a batch from its client's input, and lets the next command run.
-fn resume_client(connection: &mut Connection, sent: &SentScatter, batch: &Batch) {
+/// Removes a batch from its client's input, holds its messages, and lets the next command run.
+fn resume_client(
+    pubsub: &mut Pubsub,
+    connection: &mut Connection,
+    sent: &SentScatter,
+    batch: &Batch,
+) {
     if !matches!(connection.waiting, Waiting::Scatter { .. }) {
         return;
     }
@@ -139,6 +148,12 @@ fn resume_client(connection: &mut Connection, sent: &SentScatter, batch: &Batch)
         let exec = (0..).zip(steps.clone()).find(|(after, step)| step.merge == Merge::Exec(*after));
         connection.last_command =
             exec.map(|it| it.1).into_iter().chain(steps).next().map(|it| it.spec);
+    }
+    for step in
+        sent.layout.steps[batch.steps.clone()].iter().filter(|it| it.merge == Merge::Publish)
+    {
+        let args = sent.scatter.args.get(step.arg_range.0, step.arg_range.1);
+        pubsub.hold(connection, Publication::from_command(step.spec, args));
     }
 }
 
@@ -193,7 +208,9 @@ impl Core {
             let Some(mut connection) = self.clients.connections.take(batch.conn) else { continue };
             connection.replies.open_answer(batch.ticket);
             connection.no_scatter_until_ns = self.context.now.mono_ns + SCATTER_BACKOFF_NS;
-            if let Waiting::Scatter { command, needed } = self.waiting.leave(&mut connection) {
+            if let Waiting::Scatter { command, needed } = self.waiting.leave(&mut connection)
+                && !connection.closing
+            {
                 self.waiting.enter(&mut connection, Waiting::Trip { command, needed });
             }
             self.reschedule_connection(connection);
@@ -219,7 +236,13 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
         out.clear();
         for step in &layout.steps[batch.steps.clone()] {
             let start = out.len();
-            cursors.merge(step.merge, &layout.owners[step.parts.clone()], &mut out);
+            if step.merge == Merge::Publish {
+                let channel = scatter.args.get(step.arg_range.0, step.arg_range.1).at(1);
+                let count = core.pubsub.count_receivers(Kind::Channel, channel);
+                Reply::new(&mut out, Protocol::Resp2).integer(count as i64);
+            } else {
+                cursors.merge(step.merge, &layout.owners[step.parts.clone()], &mut out);
+            }
             let bytes = out.len() - start;
             if step.timed.is_none() && bytes < core.context.measures.logged_bytes_min {
                 continue;
@@ -244,7 +267,7 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
             replies.scattered_unsized =
                 replies.scattered_unsized.saturating_sub(batch.unsized_replies);
         } else {
-            resume_client(&mut connection, &sent, batch);
+            resume_client(&mut core.pubsub, &mut connection, &sent, batch);
         }
         if connection.query.is_empty() {
             connection.replies.end_pipeline();

@@ -25,6 +25,8 @@ pub(crate) enum Merge {
     Multi(usize),
     /// The header of EXEC's reply. This many following steps are the transaction's commands.
     Exec(usize),
+    /// PUBLISH, which has no parts. The client's own core counts the receivers.
+    Publish,
 }
 
 impl Merge {
@@ -90,6 +92,7 @@ impl<'a> ReplyCursors<'a> {
                 reply.ok();
                 return (0..commands).for_each(|_| reply.simple("QUEUED"));
             }
+            Merge::Publish => unreachable!("no owner answers PUBLISH"),
             Merge::Array => reply.array(owners.len()),
             Merge::Ok => reply.ok(),
             Merge::Sum => {}
