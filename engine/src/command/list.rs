@@ -1,7 +1,5 @@
 //! Lists: pushing, popping, ranges, positions. Moves and blocking commands are in `list_move`.
 
-use std::borrow::Cow;
-
 use super::call::{Call, WorkBound};
 use super::parse::integer;
 use crate::error::{
@@ -11,7 +9,7 @@ use crate::keyspace::entry::{Entry, ValueRef};
 use crate::keyspace::{Missing, Update};
 use crate::limits::LIST_SEARCH_ELEMENTS_MAX;
 use crate::value::List;
-use crate::value::list::End;
+use crate::value::list::{End, Item};
 
 type ListUpdate<'a> = Update<'a, List>;
 
@@ -93,8 +91,8 @@ pub(super) fn peek_end(list: &List, end: End, count: usize) -> Vec<Vec<u8>> {
     let len = list.len();
     let count = count.min(len);
     match end {
-        End::Head => list.range(0..count).map(Cow::into_owned).collect(),
-        End::Tail => list.range(len - count..len).rev().map(Cow::into_owned).collect(),
+        End::Head => list.range(0..count).map(Item::into_owned).collect(),
+        End::Tail => list.range(len - count..len).rev().map(Item::into_owned).collect(),
     }
 }
 
@@ -196,16 +194,9 @@ pub fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
     let count = integer(call.args.at(2))?;
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let list = call.space.list(key)?;
-    admit_search(&mut call.bound, list, element, max, count < 0)?;
-    let mut indexes: Vec<usize> = match list {
-        None => Vec::new(),
-        Some(list) if count >= 0 => matching_indexes(list.iter().enumerate(), element, max),
-        Some(list) => {
-            let len = list.len();
-            let backwards = list.iter().rev().enumerate().map(|(i, e)| (len - 1 - i, e));
-            matching_indexes(backwards, element, max)
-        }
-    };
+    let from = if count < 0 { End::Tail } else { End::Head };
+    admit_search(&mut call.bound, list, element, max, from)?;
+    let mut indexes = list.map_or_else(Vec::new, |list| list.positions(element, from, 0, max, 0));
     indexes.sort_unstable();
     call.bound.admit(indexes.len())?;
     let removed = call.space.update(key, Missing::Skip, |list: &mut ListUpdate<'_>| {
@@ -223,25 +214,12 @@ fn admit_search(
     list: Option<&List>,
     element: &[u8],
     matches: usize,
-    is_reverse: bool,
+    from: End,
 ) -> CommandResult {
     let searched_max = LIST_SEARCH_ELEMENTS_MAX.max(bound.elements_max);
     let Some(list) = list.filter(|list| list.len() > searched_max) else { return Ok(()) };
-    let found = match is_reverse {
-        true => {
-            matching_indexes(list.iter().rev().take(searched_max).enumerate(), element, matches)
-        }
-        false => matching_indexes(list.iter().take(searched_max).enumerate(), element, matches),
-    };
+    let found = list.positions(element, from, 0, matches, searched_max);
     if found.len() < matches { bound.admit(list.len()) } else { Ok(()) }
-}
-
-fn matching_indexes<'l>(
-    elements: impl Iterator<Item = (usize, Cow<'l, [u8]>)>,
-    wanted: &[u8],
-    max: usize,
-) -> Vec<usize> {
-    elements.filter(|(_, element)| *element == wanted).take(max).map(|(at, _)| at).collect()
 }
 
 pub fn ltrim(call: &mut Call<'_, '_>) -> CommandResult {
@@ -288,17 +266,13 @@ pub fn lpos(call: &mut Call<'_, '_>) -> CommandResult {
     let options = parse_position_options(call)?;
     let element = call.args.at(2);
     let list = call.space.list(call.args.at(1))?;
+    let (skipped, max) = options.skip_and_limit();
+    let from = if options.rank < 0 { End::Tail } else { End::Head };
     if !(1..=LIST_SEARCH_ELEMENTS_MAX).contains(&options.len_max) {
-        let (skipped, max) = options.skip_and_limit();
-        admit_search(
-            &mut call.bound,
-            list,
-            element,
-            max.saturating_add(skipped),
-            options.rank < 0,
-        )?;
+        admit_search(&mut call.bound, list, element, max.saturating_add(skipped), from)?;
     }
-    let found = list.map_or_else(Vec::new, |list| positions(list, element, &options));
+    let found = list
+        .map_or_else(Vec::new, |list| list.positions(element, from, skipped, max, options.len_max));
     match options.count {
         None => match found.first() {
             Some(at) => call.reply.count(*at),
@@ -310,24 +284,6 @@ pub fn lpos(call: &mut Call<'_, '_>) -> CommandResult {
         }
     }
     Ok(())
-}
-
-fn positions(list: &List, element: &[u8], options: &PositionOptions) -> Vec<usize> {
-    let (skipped, max) = options.skip_and_limit();
-    let len_max = if options.len_max == 0 { usize::MAX } else { options.len_max };
-    let len = list.len();
-    let elements: Box<dyn Iterator<Item = (usize, Cow<'_, [u8]>)>> = if options.rank > 0 {
-        Box::new(list.iter().enumerate())
-    } else {
-        Box::new(list.iter().rev().enumerate().map(move |(i, e)| (len - 1 - i, e)))
-    };
-    elements
-        .take(len_max)
-        .filter(|(_, candidate)| *candidate == element)
-        .skip(skipped)
-        .take(max)
-        .map(|(at, _)| at)
-        .collect()
 }
 
 fn parse_position_options(call: &Call<'_, '_>) -> Result<PositionOptions, CommandError> {

@@ -12,6 +12,7 @@ use small::{Pairs, encode_length};
 pub(crate) use view::HashRef;
 
 use super::compact::{Compact, Form};
+use super::element::Element;
 use super::limits::EncodingLimits;
 use super::thin::{ThinBox, ThinBytes};
 use super::walk::{Piece, TableWalk};
@@ -41,7 +42,7 @@ struct Large {
 /// A field and its value in one allocation:
 /// `[field length: 1 byte, or 255 and 4 bytes] field · value`.
 pub struct Pair {
-    bytes: ThinBytes,
+    bytes: Element,
 }
 
 /// Marks a four-byte field length.
@@ -49,7 +50,7 @@ const LONG: u8 = 255;
 
 impl Pair {
     fn new(field: &[u8], value: &[u8]) -> Self {
-        Self { bytes: ThinBytes::from_parts(&[encode_length(field, &mut [0; 5]), field, value]) }
+        Self { bytes: Element::from_parts(&[encode_length(field, &mut [0; 5]), field, value]) }
     }
 
     pub fn field(&self) -> &[u8] {
@@ -72,8 +73,10 @@ impl Pair {
 
     fn set_value(&mut self, value: &[u8]) {
         let start = self.bytes.len() - self.value().len();
-        self.bytes.splice(start..self.bytes.len(), &[value]);
-        self.bytes.shrink_if_sparse();
+        match start + value.len() == self.bytes.len() {
+            true => self.bytes[start..].copy_from_slice(value),
+            false => self.bytes = Element::from_parts(&[&self.bytes[..start], value]),
+        }
     }
 }
 

@@ -8,6 +8,7 @@
 //! `zset` sorted sets · `expiring_hash` · `stream` · `walk` snapshot iteration
 
 pub mod compact;
+mod element;
 pub mod expiring_hash;
 pub mod hash;
 pub mod intset;

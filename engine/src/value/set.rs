@@ -5,6 +5,7 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
 use super::compact::{Compact, Form};
+use super::element::Element;
 use super::intset::{IntSet, IntSetRef, parse_integer};
 use super::limits::EncodingLimits;
 use super::packed::Packed;
@@ -24,13 +25,13 @@ pub struct Set {
 
 /// The large form.
 struct Large {
-    table: Table<ThinBytes>,
+    table: Table<Element>,
     /// Memory used by the members.
     member_bytes: usize,
     walk: Option<Box<TableWalk>>,
 }
 
-impl Entry for ThinBytes {
+impl Entry for Element {
     #[inline]
     fn key(&self) -> &[u8] {
         self
@@ -48,7 +49,8 @@ pub enum Member<'a> {
 }
 
 impl Member<'_> {
-    fn integer(number: i64) -> Self {
+    #[inline]
+    pub(super) fn integer(number: i64) -> Self {
         let mut buffer = itoa::Buffer::new();
         let formatted = buffer.format(number).as_bytes();
         let mut text = [0; INTEGER_TEXT_MAX];
@@ -93,7 +95,7 @@ impl Large {
         match self.table.probe(hash, member) {
             Probe::Occupied(_) => false,
             Probe::Vacant(vacant) => {
-                let member = ThinBytes::from(member);
+                let member = Element::from_parts(&[member]);
                 self.member_bytes += member.memory_bytes();
                 vacant.insert(member);
                 true
@@ -101,7 +103,7 @@ impl Large {
         }
     }
 
-    fn remove(&mut self, member: &[u8]) -> Option<ThinBytes> {
+    fn remove(&mut self, member: &[u8]) -> Option<Element> {
         let hash = self.table.hash(member);
         self.before_change(hash, member);
         let removed = self.table.remove(hash, member)?;
@@ -117,7 +119,7 @@ impl Large {
     }
 }
 
-fn put_member(member: &ThinBytes, out: &mut Vec<u8>) {
+fn put_member(member: &Element, out: &mut Vec<u8>) {
     put_bytes(out, member);
 }
 

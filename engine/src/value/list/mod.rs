@@ -6,9 +6,10 @@
 //!
 //! # Layout
 //! this file: the value and its encodings · `nodes` the deque · `body` a node's items ·
-//! `search` by value
+//! `item` an item's form in memory · `search` by value
 
 mod body;
+mod item;
 mod nodes;
 mod search;
 #[cfg(test)]
@@ -18,6 +19,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
+pub use item::Item;
+use item::Stored;
 use nodes::Nodes;
 
 use super::compact::{Compact, Form, Never};
@@ -80,17 +83,22 @@ impl List {
 
     /// Converts to nodes if adding `items` would exceed the limit, as Redis does before a push.
     pub fn expect<'a>(&mut self, items: impl Iterator<Item = &'a [u8]>, limits: &EncodingLimits) {
+        self.expect_stored(items.map(|item| Stored::of(item).len()), limits);
+    }
+
+    fn expect_stored(&mut self, lens: impl Iterator<Item = usize>, limits: &EncodingLimits) {
         let Form::A(packed) = self.repr.get() else { return };
         let limit = limits.list_listpack();
         let (bytes, len) =
-            items.fold((0, 0), |(bytes, len), item| (bytes + packed_bytes(item.len()), len + 1));
+            lens.fold((0, 0), |(bytes, len), item_len| (bytes + packed_bytes(item_len), len + 1));
         if !limit.admits(packed.entry_bytes() + bytes, packed.len() + len) {
             self.convert_to_nodes();
         }
     }
 
     pub fn push(&mut self, end: End, item: &[u8], limits: &EncodingLimits) {
-        self.expect(std::iter::once(item), limits);
+        let item = &*Stored::of(item);
+        self.expect_stored(std::iter::once(item.len()), limits);
         match (self.repr.get_mut(), end) {
             (Form::A(mut packed), End::Head) => packed.push_front(item),
             (Form::A(mut packed), End::Tail) => packed.push_back(item),
@@ -119,14 +127,15 @@ impl List {
     }
 
     /// Negative indexes count from the end.
-    pub fn get(&self, index: i64) -> Option<Cow<'_, [u8]>> {
+    pub fn get(&self, index: i64) -> Option<Item<'_>> {
         self.at(self.index_of(index)?)
     }
 
     /// Replaces an item. False if `index`, which may be negative, is out of range.
     pub fn set(&mut self, index: i64, item: &[u8], limits: &EncodingLimits) -> bool {
         let Some(index) = self.index_of(index) else { return false };
-        self.expect(std::iter::once(item), limits);
+        let item = &*Stored::of(item);
+        self.expect_stored(std::iter::once(item.len()), limits);
         match self.repr.get_mut() {
             Form::A(mut packed) => {
                 let position = packed.view().seek(index).expect("the index is within");
@@ -142,7 +151,8 @@ impl List {
 
     /// Inserts an item before `index`, or at the end.
     pub fn insert(&mut self, index: usize, item: &[u8], limits: &EncodingLimits) {
-        self.expect(std::iter::once(item), limits);
+        let item = &*Stored::of(item);
+        self.expect_stored(std::iter::once(item.len()), limits);
         match self.repr.get_mut() {
             Form::A(mut packed) => packed.insert(index, item),
             Form::B(mut nodes) => nodes.insert(index, item, limits.list_node()),
@@ -181,7 +191,11 @@ impl List {
     }
 
     /// Items of a range of indices, ascending; `rev` for the other way.
-    pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = Cow<'_, [u8]>> {
+    pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = Item<'_>> {
+        self.stored(range).map(Item::from_stored)
+    }
+
+    fn stored(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = Cow<'_, [u8]>> {
         let range = range.start..range.end.min(self.len());
         let (packed, nodes) = match self.repr.get() {
             Form::A(packed) => (Some(packed.iter_range(range)), None),
@@ -191,7 +205,7 @@ impl List {
         packed.into_iter().flatten().map(Cow::Borrowed).chain(nodes.into_iter().flatten())
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Cow<'_, [u8]>> {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Item<'_>> {
         self.range(0..self.len())
     }
 
@@ -253,12 +267,13 @@ impl List {
         self.convert_back(limits);
     }
 
-    fn at(&self, index: usize) -> Option<Cow<'_, [u8]>> {
-        match self.repr.get() {
+    fn at(&self, index: usize) -> Option<Item<'_>> {
+        let stored = match self.repr.get() {
             Form::A(packed) => packed.get(index).map(Cow::Borrowed),
             Form::B(nodes) => nodes.get(index),
             Form::C(never) => match never {},
-        }
+        };
+        stored.map(Item::from_stored)
     }
 
     #[inline]
@@ -317,7 +332,7 @@ impl Clone for List {
 /// Equal items in equal order, whatever the encodings.
 impl PartialEq for List {
     fn eq(&self, other: &Self) -> bool {
-        self.len() == other.len() && self.iter().eq(other.iter())
+        self.len() == other.len() && self.stored(0..usize::MAX).eq(other.stored(0..usize::MAX))
     }
 }
 
@@ -325,7 +340,7 @@ impl Eq for List {}
 
 impl fmt::Debug for List {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.iter()).finish()
+        f.debug_list().entries(self.iter().map(Item::into_owned)).finish()
     }
 }
 

@@ -17,6 +17,7 @@ use super::super::packed::{Packed, PackedRef, packed_bytes};
 use super::super::walk::{NodeWalk, Piece};
 use super::End;
 use super::body::Body;
+use super::item::decode;
 use crate::codec::put_bytes;
 use crate::defrag::relocate_fields;
 
@@ -431,7 +432,7 @@ fn retain_for_walk(walk: &mut Option<Box<NodeWalk<Body>>>, node: Node) {
 
 fn piece_of(number: u32, packed: PackedRef<'_>) -> Piece {
     let mut bytes = Vec::with_capacity(packed.entry_bytes());
-    packed.iter().for_each(|item| put_bytes(&mut bytes, item));
+    packed.iter().for_each(|item| put_bytes(&mut bytes, &decode(item)));
     Piece { elements: packed.len() as u64, ordinal: u64::from(number), bytes }
 }
 

@@ -20,6 +20,8 @@ fn same(list: &List, model: &[Vec<u8>]) {
 fn item(seed: u32, large: usize) -> Vec<u8> {
     match seed % 8 {
         0 => vec![b'L'; large],
+        1 => (u64::from(seed % 3 + 1) << (seed % 5 * 15)).to_string().into_bytes(),
+        2 => vec![0xf7 + (seed % 7) as u8, 1],
         n => format!("item{}", n % 4).into_bytes(),
     }
 }
@@ -91,13 +93,10 @@ fn remove(
     assert_eq!(list.positions(item, End::Tail, 1, count, 0), expected);
     let near: Vec<_> = head.iter().filter(|&&n| n < 5).copied().collect();
     assert_eq!(list.positions(item, End::Head, 0, usize::MAX, 5), near);
-    let (from, order) = if count.is_multiple_of(2) { (End::Head, head) } else { (End::Tail, tail) };
-    let mut doomed: Vec<_> = order.into_iter().take(count).collect();
-    assert_eq!(list.remove(item, from, count, limits), doomed.len());
-    doomed.sort_unstable();
-    doomed.into_iter().rev().for_each(|n| {
+    for n in tail.into_iter().take(count) {
+        list.delete(n..n + 1, limits);
         model.remove(n);
-    });
+    }
 }
 
 proptest! {
