@@ -67,6 +67,11 @@ impl ObserverState {
         self.listener.as_ref().is_some_and(|listener| listener.monitors)
     }
 
+    /// Whether [`ObserverState::tracks_reads`] holds for the next commands as well.
+    pub(crate) fn tracks_all_commands_alike(&self) -> bool {
+        self.tracking().is_none_or(|it| matches!(it.mode, Mode::Default | Mode::Broadcast))
+    }
+
     /// Whether the client would miss events after a leader change.
     pub(crate) fn is_bound_to_leader(&self) -> bool {
         self.listener.is_some() || self.is_target || self.awaits_target

@@ -25,6 +25,7 @@ use replication::buggify::{Point, takes_rare_path};
 
 use crate::admin::permissions::needs_user;
 use crate::clients::read_ahead::ReadAhead;
+use crate::connection::listener::client_at;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -158,7 +159,10 @@ fn choose_route(
         }
         return Waiting::Scatter { command, needed };
     }
-    if !shares_trip && let Some(way) = delegation::choose_way(core, connection, spec, args, &needed)
+    // A delegated operation would not record who has read its keys.
+    if !shares_trip
+        && connection.listening.listener.is_none()
+        && let Some(way) = delegation::choose_way(core, connection, spec, args, &needed)
     {
         delegation::send(core, connection, (spec, command), (way, needed));
         return Waiting::Delegation;
@@ -186,7 +190,7 @@ fn may_run_remotely(
         && !needs_user(connection, spec)
         && core.context.config.cores > 1
         && connection.reply_mode == ReplyMode::On
-        && connection.listening.listener.is_none()
+        && connection.listening.tracks_all_commands_alike()
         && connection.scope.is_none()
         && !connection.session_flags.reads_follower_shards
         && !(connection.closing || connection.is_tunnel_busy() || connection.replays_own())
@@ -231,6 +235,11 @@ fn add_batch(
     builder.scatter.parts.reserve(totals.parts);
     for (key_layout, args) in &plan.commands {
         builder.add(&core.store.shards, connection, *key_layout, *args);
+    }
+    if connection.listening.listener.is_some() {
+        let reader = (client_at(core.context.id, connection.id), connection.listening.tracks_reads);
+        let steps = builder.layout.steps[first..].iter();
+        builder.scatter.trackers.extend(steps.map(|step| (step.arg_range.0, reader)));
     }
     if totals.writes && connection.replies.origin.binding.is_some() {
         builder.label_steps(first, connection);

@@ -75,7 +75,7 @@ fn send_randomly(driver: &mut ManualDriver, rng: &mut Rng) -> Sent {
     let homes: Vec<u16> = (0..CLIENTS).map(|_| rng.below(cores) as u16).collect();
     for (number, &core) in (0..).zip(&homes) {
         driver.node.add(core, QueuedInput::Accepted(client(number)));
-        // The operations of a tracking client are never scattered.
+        // The operations of a client with OPTIN are never scattered.
         if rng.below(4) == 0 {
             let tracking = encode(&["CLIENT", "TRACKING", "on", "OPTIN"]);
             driver.node.add(core, QueuedInput::Received(client(number), tracking));

@@ -244,6 +244,29 @@ fn the_error_of_a_part_is_counted_by_its_code() {
 }
 
 #[test]
+fn scattered_commands_know_their_tracking_client() {
+    let driver = &mut ManualDriver::start(config(2), 3);
+    run(driver, 0, "HELLO 3; CLIENT TRACKING ON NOLOOP");
+    run(driver, 1, "HELLO 3; CLIENT TRACKING ON");
+    let scattered = |driver: &mut ManualDriver| {
+        let info = run(driver, 2, "INFO stats");
+        info.split(' ')
+            .find_map(|it| it.strip_prefix("scattered_operations:")?.parse::<u64>().ok())
+            .unwrap()
+    };
+    let before = scattered(driver);
+    // Both reads travel in one scatter.
+    send(driver, 1, "MGET {NEAR}b {FAR}b");
+    assert_eq!(run(driver, 0, "MGET NEAR FAR"), "*2 _ _ ");
+    assert_eq!(driver.text(1), "*2\r\n_\r\n_\r\n");
+    assert_eq!(run(driver, 0, "MSET NEAR 1 {FAR}b 1"), "+OK ");
+    assert_eq!(driver.text(1).matches("invalidate").count(), 1);
+    assert_eq!(scattered(driver), before + 3);
+    run(driver, 2, "SET FAR 1");
+    assert_eq!((driver.text(0).matches("invalidate").count(), driver.text(1)), (1, "".into()));
+}
+
+#[test]
 fn a_killed_client_still_publishes_what_its_transaction_has_sent() {
     for key in ["NEAR", "FAR"] {
         let driver = &mut ManualDriver::start(config(2), 3);

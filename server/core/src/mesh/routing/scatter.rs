@@ -8,6 +8,7 @@ use base::placement::ShardSet;
 use engine::args::ArgsBatch;
 use engine::command::spec::CommandSpec;
 use engine::keyspace::KeyPlace;
+use engine::keyspace::notices::Client;
 use engine::reply::Protocol;
 use replication::release::Transaction;
 
@@ -31,9 +32,17 @@ pub struct Scatter {
     pub parts: Vec<Part>,
     /// By core: the index in `parts` of its first part. One more element marks the end.
     pub part_offsets: Vec<u32>,
+    /// The commands of clients with CLIENT TRACKING, by ascending position in `args`. The flag says
+    /// whether the client's reads are tracked.
+    pub trackers: Vec<(u32, (Client, bool))>,
 }
 
 impl Scatter {
+    pub(crate) fn tracker_of(&self, part: &Part) -> Option<(Client, bool)> {
+        let at = self.trackers.binary_search_by_key(&part.args_ref.0, |it| it.0).ok()?;
+        Some(self.trackers[at].1)
+    }
+
     pub(crate) fn parts_of(&self, core: u16) -> &[Part] {
         let core = usize::from(core);
         &self.parts[self.part_offsets[core] as usize..self.part_offsets[core + 1] as usize]

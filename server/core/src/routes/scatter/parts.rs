@@ -174,7 +174,7 @@ impl Core {
         let large_elements =
             if scatter.has_writes { 0 } else { self.context.config.large.command_elements };
         let mut ranges = std::mem::take(&mut self.waiting.forwards.ranges);
-        let reader = (client_at(scatter.origin, NO_CONN), false);
+        let anonymous = (client_at(scatter.origin, NO_CONN), false);
         let (mut operation, mut operation_start) = (0, 0);
         for (chunk_index, parts) in
             scatter.parts_of(self.context.id).chunks(COMMANDS_AHEAD_MAX).enumerate()
@@ -214,6 +214,7 @@ impl Core {
                         .error(reply_too_long(start - operation_start).0);
                     Outcome::Answered
                 } else if self.pubsub.observes_keys {
+                    let reader = scatter.tracker_of(part).unwrap_or(anonymous);
                     self.call_engine_observed(spec, args, caller, reader, out)
                 } else {
                     self.call_engine(spec, args, caller, Reply::new(out, caller.protocol))
