@@ -173,7 +173,7 @@ pub fn linsert(call: &mut Call<'_, '_>) -> CommandResult {
         return Err(SYNTAX);
     };
     let list = call.space.list(key)?;
-    admit_search(&mut call.bound, list, pivot, 1, false)?;
+    admit_search(&mut call.bound, list, pivot, 1, End::Head)?;
     let answer = match list.map(|list| list.find(pivot)) {
         None => 0,
         Some(None) => -1,

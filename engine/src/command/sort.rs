@@ -176,7 +176,7 @@ fn load(
         ValueRef::List(list) => {
             let ranks = ranks_to_load(options, list.len());
             call.bound.admit(ranks.len())?;
-            in_direction(options, list.range(ranks).map(Box::from))
+            in_direction(options, list.range(ranks).map(|item| Box::from(&*item)))
         }
         ValueRef::ZSet(zset) => {
             let ranks = ranks_to_load(options, zset.len());

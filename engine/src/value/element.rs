@@ -18,7 +18,7 @@ const LONG: u16 = u16::MAX;
 
 /// Invariant: the block is this value's own, was allocated with `layout(len)`, and has `len`
 /// initialised bytes at `header_bytes(len)`.
-pub struct Element(Noted);
+pub(super) struct Element(Noted);
 
 // SAFETY: an element owns its block alone.
 unsafe impl Send for Element {}

@@ -1,6 +1,5 @@
 //! Decides when a core has drained at the pause barrier, and resumes its clients afterwards.
 
-use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::replica::lead::barrier::Reason;
 

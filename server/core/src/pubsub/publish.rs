@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base::limits::PUBLISHED_BYTES_MAX;
 use engine::args::Args;
+use engine::classes::Classes;
 use engine::command::spec::CommandSpec;
 use engine::reply::Reply;
 use faults::Fault;
@@ -129,7 +130,7 @@ impl Pubsub {
             // Further commands without replies would keep the message waiting.
             && connection.unreleased.is_empty()
             // The keyspace events of later writes would overtake the message.
-            && self.wanted_classes().is_empty()
+            && self.wanted_classes() == Classes::default()
     }
 
     fn pace_publisher(&self, waiting: &mut WaitingRoom, connection: &mut Connection) {
