@@ -1,47 +1,8 @@
 //! A client's messages that wait until its earlier writes are released (ADR 23).
 
-use std::collections::VecDeque;
-
 use super::Connection;
-use super::publication::Publication;
+use super::publication::{HeldMessage, Publication};
 use super::replies::kept::Trace;
-
-#[derive(Debug)]
-struct HeldMessage {
-    publication: Publication,
-    /// The message is due once this many segments of replies have become ready.
-    segment_count: u64,
-    /// Whether it also waits for commands that have no reply.
-    follows_silent_commands: bool,
-    /// The number of its command on the connection.
-    number: u64,
-}
-
-/// Messages in the order of their commands.
-#[derive(Debug, Default)]
-pub(crate) struct HeldMessages {
-    queue: VecDeque<HeldMessage>,
-    bytes: usize,
-    /// Whether the client is on the core's list of clients that hold messages.
-    pub is_listed: bool,
-}
-
-impl HeldMessages {
-    #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.queue.is_empty()
-    }
-
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Returns the size of the messages that it has dropped.
-    pub(crate) fn clear(&mut self) -> usize {
-        self.queue = VecDeque::new();
-        std::mem::take(&mut self.bytes)
-    }
-}
 
 impl Connection {
     pub(crate) fn hold_message(&mut self, publication: Publication) {

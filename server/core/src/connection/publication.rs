@@ -1,5 +1,6 @@
 //! A Pub/Sub message on its way from the publisher to the subscribers.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use engine::args::Args;
@@ -60,3 +61,41 @@ impl Publication {
 
 /// Per-message overhead while queued.
 const OVERHEAD_BYTES: usize = 256;
+
+/// A message that waits until its client's earlier writes are released.
+#[derive(Debug)]
+pub(super) struct HeldMessage {
+    pub(super) publication: Publication,
+    /// The message is due once this many segments of replies have become ready.
+    pub(super) segment_count: u64,
+    /// Whether it also waits for commands that have no reply.
+    pub(super) follows_silent_commands: bool,
+    /// The number of its command on the connection.
+    pub(super) number: u64,
+}
+
+/// A client's held messages, in the order of their commands.
+#[derive(Debug, Default)]
+pub(crate) struct HeldMessages {
+    pub(super) queue: VecDeque<HeldMessage>,
+    pub(super) bytes: usize,
+    /// Whether the client is on the core's list of clients that hold messages.
+    pub is_listed: bool,
+}
+
+impl HeldMessages {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the size of the messages that it has dropped.
+    pub(crate) fn clear(&mut self) -> usize {
+        self.queue = VecDeque::new();
+        std::mem::take(&mut self.bytes)
+    }
+}

@@ -1,6 +1,6 @@
 //! PUBLISH and SPUBLISH. A message is delivered only after its client's earlier writes are released
-//! (committed on all their shards), so subscribers can read them and they cannot be lost. Until then
-//! the connection holds the message, and its next commands run.
+//! (committed on all their shards), so subscribers can read them and they cannot be lost. Until
+//! then the connection holds the message, and its next commands run.
 
 use std::sync::Arc;
 

@@ -20,7 +20,8 @@ fn start(cores: usize, clients: u32) -> ManualDriver {
     driver
 }
 
-/// Runs the cores while the disk does not answer. Returns how many commands client 0 has run.
+/// Runs the cores while the disk does not answer. Returns how many commands client 0 has finished.
+/// A command after which the client waits is not counted.
 fn run_without_disk(driver: &mut ManualDriver, cores: u16) -> usize {
     let turns = |driver: &mut ManualDriver| (0..200).for_each(|n| _ = driver.turn(n % cores));
     turns(driver);
@@ -68,7 +69,7 @@ fn a_client_does_not_receive_what_it_published_before_it_subscribed() {
 fn a_message_waits_for_writes_that_have_no_reply() {
     let driver = &mut start(1, 3);
     send(driver, 0, "CLIENT REPLY OFF; SET NEAR v; PUBLISH a 1; SET NEAR w; PUBLISH a 2");
-    assert_eq!((run_without_disk(driver, 1), driver.replies(1)), (3, 0));
+    assert_eq!((run_without_disk(driver, 1), driver.replies(1)), (2, 0));
     driver.settle();
     assert_eq!(driver.replies(1), 2);
 }
@@ -79,7 +80,7 @@ fn held_messages_take_bounded_memory() {
     let driver = &mut start(1, 3);
     let publish = encode(&["PUBLISH", "a", &"x".repeat(MESSAGE_BYTES)]);
     driver.send(0, [encode(&["SET", "k", "v"]), publish.repeat(MESSAGES)].concat());
-    assert_eq!(run_without_disk(driver, 1), 1 + PUBLISHED_BYTES_MAX / MESSAGE_BYTES);
+    assert_eq!(run_without_disk(driver, 1), PUBLISHED_BYTES_MAX / MESSAGE_BYTES);
     driver.settle();
     assert_eq!((driver.replies(0), driver.replies(1)), (1 + MESSAGES, MESSAGES));
 }
@@ -88,7 +89,7 @@ fn held_messages_take_bounded_memory() {
 fn a_killed_client_publishes_its_held_messages_and_pops_nothing() {
     let driver = &mut start(1, 3);
     send(driver, 0, "SET NEAR v; PUBLISH a held; BLPOP list 0");
-    assert_eq!(run_without_disk(driver, 1), 3);
+    assert_eq!(run_without_disk(driver, 1), 2);
     assert_eq!(run(driver, 2, "CLIENT KILL ID 1; RPUSH list x; LLEN list"), ":1 :1 :1 ");
     assert!(driver.closed.contains(&0) && driver.text(1).contains("held"));
 }
@@ -140,7 +141,7 @@ fn publishers_that_waited_go_on_though_nothing_else_happens() {
     assert_eq!(driver.replies(2), 1);
     driver.read(1);
     driver.settle();
-    assert_eq!(driver.replies(1), 3);
+    assert_eq!(driver.replies(1), 2);
 }
 
 /// Misses at another core's shard queue up behind a write that the disk does not answer.
