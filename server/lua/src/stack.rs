@@ -54,9 +54,12 @@ impl Bytecode {
     }
 
     fn compile_luau(source: &[u8]) -> Result<Bytecode, Vec<u8>> {
-        // KEYS and ARGV change per run. The others are replaced or absent, but would be inlined.
-        let mutable_globals =
-            [c"KEYS", c"ARGV", c"pcall", c"xpcall", c"bit32", c"buffer", c"vector", c"typeof"];
+        // The prelude replaces these two. Luau calls its own unless the source assigns to them.
+        const ASSIGNMENT: &[u8] = b"if false then pcall, xpcall = nil, nil end ";
+        let names_pcall = memchr::memmem::find(source, b"pcall").is_some();
+        let source = &[if names_pcall { ASSIGNMENT } else { b"" }, source].concat();
+        // KEYS and ARGV change per run. The others are absent, but would be inlined.
+        let mutable_globals = [c"KEYS", c"ARGV", c"bit32", c"buffer", c"vector", c"typeof"];
         // The version is a setting, so it must not be bound when the script is loaded.
         let reads_version = memchr::memmem::find(source, b"REDIS_VERSION").is_some();
         let libraries = [c"redis", c"server"].into_iter().filter(|_| reads_version);

@@ -65,6 +65,17 @@ fn run(sandbox: &mut Sandbox, source: &str, word: &str) -> Option<String> {
 }
 
 #[test]
+fn protected_calls_are_those_of_the_prelude() {
+    for (source, reply) in [
+        ("return select(2, pcall(error, {err = 'text'}))", "$4\r\ntext\r\n"),
+        ("return select(2, xpcall(function(...) return select('#', ...) end, type, 1))", ":0\r\n"),
+        ("-- pcall", "$-1\r\n"),
+    ] {
+        assert_eq!(run(&mut Sandbox::default(), source, "").unwrap(), reply, "{source}");
+    }
+}
+
+#[test]
 fn paused_script_keeps_its_words_and_handlers() {
     let source = "local sum = 0
         for i = 1, 100 do

@@ -25,8 +25,15 @@ pub(super) enum Stored<'a> {
 }
 
 impl<'a> Stored<'a> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(item: &'a [u8]) -> Stored<'a> {
+        match item {
+            [b'1'..=b'9' | INTEGER..=ESCAPE, ..] => Stored::encode(item),
+            _ => Stored::Same(item),
+        }
+    }
+
+    fn encode(item: &'a [u8]) -> Stored<'a> {
         match item {
             [b'1'..=b'9', _, _, ..] if let Some(number) = parse_integer(item) => {
                 let len = (number.ilog2() as usize + 1 + 6).div_ceil(8);

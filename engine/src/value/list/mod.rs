@@ -81,24 +81,19 @@ impl List {
         }
     }
 
-    /// Converts to nodes if adding `items` would exceed the limit, as Redis does before a push.
-    pub fn expect<'a>(&mut self, items: impl Iterator<Item = &'a [u8]>, limits: &EncodingLimits) {
-        self.expect_stored(items.map(|item| Stored::of(item).len()), limits);
-    }
-
-    fn expect_stored(&mut self, lens: impl Iterator<Item = usize>, limits: &EncodingLimits) {
+    /// Converts to nodes if one more item would exceed the limit, as Redis does before a push.
+    #[inline(always)]
+    fn expect(&mut self, stored_len: usize, limits: &EncodingLimits) {
         let Form::A(packed) = self.repr.get() else { return };
-        let limit = limits.list_listpack();
-        let (bytes, len) =
-            lens.fold((0, 0), |(bytes, len), item_len| (bytes + packed_bytes(item_len), len + 1));
-        if !limit.admits(packed.entry_bytes() + bytes, packed.len() + len) {
+        let bytes = packed.entry_bytes() + packed_bytes(stored_len);
+        if !limits.list_listpack().admits(bytes, packed.len() + 1) {
             self.convert_to_nodes();
         }
     }
 
     pub fn push(&mut self, end: End, item: &[u8], limits: &EncodingLimits) {
         let item = &*Stored::of(item);
-        self.expect_stored(std::iter::once(item.len()), limits);
+        self.expect(item.len(), limits);
         match (self.repr.get_mut(), end) {
             (Form::A(mut packed), End::Head) => packed.push_front(item),
             (Form::A(mut packed), End::Tail) => packed.push_back(item),
@@ -135,7 +130,7 @@ impl List {
     pub fn set(&mut self, index: i64, item: &[u8], limits: &EncodingLimits) -> bool {
         let Some(index) = self.index_of(index) else { return false };
         let item = &*Stored::of(item);
-        self.expect_stored(std::iter::once(item.len()), limits);
+        self.expect(item.len(), limits);
         match self.repr.get_mut() {
             Form::A(mut packed) => {
                 let position = packed.view().seek(index).expect("the index is within");
@@ -152,7 +147,7 @@ impl List {
     /// Inserts an item before `index`, or at the end.
     pub fn insert(&mut self, index: usize, item: &[u8], limits: &EncodingLimits) {
         let item = &*Stored::of(item);
-        self.expect_stored(std::iter::once(item.len()), limits);
+        self.expect(item.len(), limits);
         match self.repr.get_mut() {
             Form::A(mut packed) => packed.insert(index, item),
             Form::B(mut nodes) => nodes.insert(index, item, limits.list_node()),

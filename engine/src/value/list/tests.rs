@@ -158,7 +158,7 @@ fn encodings_go_over_and_back() {
     assert_eq!(list.encoding(), "quicklist");
     list.pop(End::Head, &by_bytes);
     assert_eq!(list.encoding(), "listpack");
-    list.expect([&[0; 5000][..]].into_iter(), &by_bytes);
+    list.expect(5000, &by_bytes);
     assert_eq!(list.encoding(), "quicklist");
 }
 

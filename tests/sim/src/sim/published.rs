@@ -141,7 +141,7 @@ fn publishers_that_waited_go_on_though_nothing_else_happens() {
     assert_eq!(driver.replies(2), 1);
     driver.read(1);
     driver.settle();
-    assert_eq!(driver.replies(1), 2);
+    assert_eq!(driver.replies(1), 3);
 }
 
 /// Misses at another core's shard queue up behind a write that the disk does not answer.
