@@ -130,6 +130,8 @@ pub struct Connection {
     pub watch_lost: bool,
     /// Close after the pending replies are sent.
     pub closing: bool,
+    /// Close without sending them, as soon as its messages are published.
+    pub is_dropped: bool,
     /// End of input was reached.
     pub ended: bool,
     /// A send has failed, so replies are dropped.
@@ -222,6 +224,7 @@ impl Connection {
             replays: Vec::new(),
             watch_lost: false,
             closing: false,
+            is_dropped: false,
             ended: false,
             unheard: false,
             needs_bytes: false,
@@ -533,14 +536,7 @@ impl Connection {
     /// Whether a command may still take effect, or has taken effect without its reply being ready.
     /// Ending the connection's wait does not stop such a command.
     pub(crate) fn has_running_command(&self) -> bool {
-        let is_running = matches!(
-            self.waiting,
-            Waiting::Script
-                | Waiting::Scatter { .. }
-                | Waiting::Delegation
-                | Waiting::Publishing
-                | Waiting::Answer
-        );
+        let is_running = self.waiting.is_running();
         self.replies.has_held() || is_running && !faults::Fault::RunningJobDenied.is_injected()
     }
 

@@ -66,6 +66,12 @@ impl Waiting {
         Waiting::Tunnel { command: None, until }
     }
 
+    /// Whether the command has begun, and goes on even if the wait ends.
+    pub(crate) fn is_running(&self) -> bool {
+        use Waiting::{Answer, Delegation, Publishing, Scatter, Script};
+        matches!(self, Script | Scatter { .. } | Delegation | Publishing | Answer)
+    }
+
     /// A command that has not begun, and is admitted again after its wait.
     pub(crate) fn postponed_command(&self) -> Option<&OwnedArgs> {
         match self {

@@ -344,7 +344,7 @@ impl Core {
         if self.searches.is_active || self.replication.spread.has_searches() {
             self.drive_searches();
         }
-        self.pubsub.publish_held(&mut self.context, &self.store, &mut self.clients.connections);
+        self.pubsub.publish_held(&mut self.context, &self.store, &mut self.clients);
         self.waiting.wake_polled(&mut self.clients.connections);
         self.run_ready();
         self.pubsub.process_notices(&mut self.context, &mut self.store, &mut self.clients);

@@ -401,14 +401,42 @@ impl Core {
         }
     }
 
+    /// Closes a connection without sending its replies. If commands that have run may still publish
+    /// messages, the connection stays until they have, but runs and sends nothing more.
     pub(crate) fn close_connection(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else {
             return self.on_upstream_ended(conn);
         };
+        self.pubsub.publish_due(&mut self.context, &mut connection);
+        let is_away = matches!(connection.waiting, Waiting::Delegation | Waiting::Scatter { .. });
+        if !is_away && connection.messages.is_empty() {
+            return self.close_at_once(connection);
+        }
+        if !connection.waiting.is_running() {
+            self.cancel_wait(&mut connection);
+        }
+        (connection.is_dropped, connection.closing, connection.unheard) = (true, true, true);
+        // The end of its wait must be able to schedule it again.
+        connection.dirty = false;
+        self.clients.connections.put_back(connection);
+    }
+
+    /// At the end of a leader epoch, no write that a dropped connection waits for is released here.
+    pub(crate) fn close_dropped_connections(&mut self) {
+        let dropped = self.clients.connections.iter().filter(|it| it.is_dropped).map(|it| it.id);
+        for conn in Vec::from_iter(dropped) {
+            if let Some(connection) = self.clients.connections.take(conn) {
+                self.close_at_once(connection);
+            }
+        }
+    }
+
+    /// Closes a connection, and drops the messages that it holds.
+    pub(crate) fn close_at_once(&mut self, mut connection: Box<Connection>) {
+        let conn = connection.id;
         self.tunnels.end_tunnel(&mut self.context, &mut connection);
         self.cancel_wait(&mut connection);
         self.unwatch_all(&mut connection);
-        self.pubsub.publish_due(&mut self.context, &mut connection);
         self.pubsub.drop_held(&mut connection);
         self.pubsub.defer_unsubscribe(&self.context, &mut connection);
         self.pubsub.remove_client(&mut self.context, &mut self.store.shards, &mut connection);
@@ -463,25 +491,11 @@ impl Core {
                 && !c.replies.has_held()
                 && c.replies.unsent_bytes() <= DRAINED_BYTES_MAX
         };
-        let is_away =
-            |c: &Connection| matches!(c.waiting, Waiting::Delegation | Waiting::Scatter { .. });
         match self.clients.connections.take(conn) {
             Some(mut connection) if can_notify_follower(&connection) => {
                 self.cancel_wait(&mut connection);
 
                 connection.closing = true;
-                self.reschedule_connection(connection);
-            }
-            // Close later, so that the commands that have run still publish their messages.
-            Some(mut connection)
-                if (is_away(&connection) || !connection.messages.is_empty())
-                    && !connection.replies.is_sending() =>
-            {
-                if !is_away(&connection) && !matches!(connection.waiting, Waiting::Script) {
-                    self.cancel_wait(&mut connection);
-                }
-                connection.closing = true;
-                connection.unheard = true;
                 self.reschedule_connection(connection);
             }
             Some(connection) => {
@@ -530,12 +544,17 @@ impl Core {
 
     #[cold]
     pub(super) fn evict_largest_clients(&mut self, share_bytes: usize, reason: &'static str) {
-        let evictable = self.clients.connections.iter().filter(|connection| !connection.no_evict);
+        // A dropped connection is about to free its memory.
+        let dropped = self.clients.connections.iter().filter(|it| it.is_dropped);
+        let mut bytes =
+            self.clients.connections.bytes() - dropped.map(|it| it.noted_bytes).sum::<usize>();
+        let evictable = self.clients.connections.iter().filter(|it| !it.no_evict && !it.is_dropped);
         let mut by_size: Vec<_> = evictable.map(|c| (c.noted_bytes, c.id, c.peer)).collect();
         by_size.sort_unstable();
-        while self.clients.connections.bytes() > share_bytes
-            && let Some((_, conn, peer)) = by_size.pop()
+        while bytes > share_bytes
+            && let Some((client_bytes, conn, peer)) = by_size.pop()
         {
+            bytes -= client_bytes;
             self.context.counters.add(Counter::ClientsEvicted, 1);
             self.clients.log_disconnection(&self.context, peer, reason);
             self.close_connection(conn);
@@ -564,7 +583,10 @@ impl Core {
             }
             false => (UNAUTHENTICATED_LIMIT, "output buffer limit exceeded before authentication"),
         };
-        if !limit.is_set() || !exceeds_output_limit(connection, limit, self.context.now.mono_ns) {
+        if !limit.is_set()
+            || connection.is_dropped
+            || !exceeds_output_limit(connection, limit, self.context.now.mono_ns)
+        {
             return false;
         }
         let client = connection.peer;

@@ -29,6 +29,9 @@ impl Core {
         let released = &self.store.released;
         let Some(connection) = self.clients.connections.get_mut(conn) else { return };
         connection.dirty = false;
+        if connection.is_dropped {
+            return self.close_connection(conn);
+        }
         if connection.replies.kept.is_frozen {
             return;
         }

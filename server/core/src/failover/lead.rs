@@ -108,6 +108,7 @@ impl Core {
             self.close_inbound_tunnels(|_| true);
         }
         self.disconnect_subscribers();
+        self.close_dropped_connections();
         self.clients.connections.iter_mut().for_each(|c| c.expects_leader = true);
         match self.replication.handover.stops() {
             true => self.unblock_for_shutdown(),
@@ -131,14 +132,13 @@ impl Core {
     /// Closes a connection whose pending commands have an unknown outcome. In cluster mode they get
     /// errors first, since cluster clients retry even writes after a plain disconnect.
     pub(crate) fn close_in_doubt(&mut self, conn: ConnId) {
-        let is_plain =
-            |c: &mut Connection| !c.is_tunnelled() && c.tunnel.is_none() && !c.is_subscribed();
-        if !self.context.config.discovery.cluster_enabled
-            || !self.clients.connections.get_mut(conn).is_some_and(is_plain)
-        {
-            return self.close_connection(conn);
-        }
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
+        let is_plain = !connection.is_tunnelled()
+            && connection.tunnel.is_none()
+            && !connection.is_subscribed();
+        if !self.context.config.discovery.cluster_enabled || !is_plain {
+            return self.close_at_once(connection);
+        }
         self.cancel_wait(&mut connection);
         self.unwatch_all(&mut connection);
         self.pubsub.drop_held(&mut connection);

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use base::limits::PUBLISHED_BYTES_MAX;
 use engine::args::Args;
 use engine::classes::Classes;
+use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::reply::Reply;
 use faults::Fault;
 
 use super::Pubsub;
-use crate::clients::table::Connections;
+use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::publication::Publication;
@@ -33,12 +34,12 @@ impl Pubsub {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let publication = Publication::from_command(spec, args);
         let must_hold = self.must_hold(context, store, connection);
         // A shard channel may move to another node, together with its subscribers.
-        if self.is_full() || must_hold && self.spans_nodes && publication.kind == Kind::Shard {
+        if self.is_full() || must_hold && self.spans_nodes && spec.is(Property::ShardChannels) {
             return waiting.enter(connection, Waiting::for_release(args));
         }
+        let publication = Publication::from_command(spec, args);
         let count = if must_hold {
             let count = self.count_receivers(publication.kind, publication.channel());
             self.hold(connection, publication);
@@ -151,20 +152,24 @@ impl Pubsub {
         &mut self,
         context: &mut Context,
         store: &Store,
-        connections: &mut Connections,
+        clients: &mut Clients,
     ) {
         if self.holders.is_empty() {
             return;
         }
         let mut holders = std::mem::take(&mut self.holders);
         holders.retain(|conn| {
-            let Some(connection) = connections.get_mut(*conn) else { return false };
+            let Some(connection) = clients.connections.get_mut(*conn) else { return false };
             if !connection.messages.is_empty() {
                 connection.has_unreleased(&store.released);
                 self.publish_due(context, connection);
             }
-            connection.messages.is_listed = !connection.messages.is_empty();
-            connection.messages.is_listed
+            let holds_more = !connection.messages.is_empty();
+            connection.messages.is_listed = holds_more;
+            if connection.is_dropped && !holds_more {
+                clients.mark_dirty(*conn);
+            }
+            holds_more
         });
         self.holders = holders;
     }

@@ -64,6 +64,7 @@ fn session_is_as_if_each_command_had_run_once() {
             "1; OK; ERR wrong; QUEUED; EXECABORT; 1"
         }),
         ("INCR c; SELECT 1; INCR c", "INCR c; SELECT 0; GET c", "1; OK; 1; 2; OK; 1"),
+        ("INCR e; PUBLISH news m; INCR e", "GET e", "1; 0; 2; 2"),
         ("INCR d; QUIT", "", "1; OK; closed"),
     ];
     for (seed, survive) in [(0, false), (1, true)] {

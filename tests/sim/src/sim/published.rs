@@ -94,6 +94,36 @@ fn a_killed_client_publishes_its_held_messages_and_pops_nothing() {
     assert!(driver.closed.contains(&0) && driver.text(1).contains("held"));
 }
 
+#[test]
+fn a_dropped_client_publishes_the_messages_between_its_kept_writes() {
+    let drops = [
+        "CLIENT KILL ID 1",
+        "CONFIG SET maxmemory-clients 1mb",
+        "CONFIG SET client-output-buffer-limit normal_1mb_0_0",
+    ];
+    for (cores, drop) in [1, 2].into_iter().flat_map(|cores| drops.map(|it| (cores, it))) {
+        let driver = &mut start(cores.into(), 3);
+        // The client does not read this reply, so a send is in progress throughout.
+        driver.unread = true;
+        driver.send(0, encode(&["ECHO", &"x".repeat(2 * MESSAGE_BYTES)]));
+        driver.settle();
+        driver.unread = false;
+        send(driver, 0, "SET NEAR v; PUBLISH a held; SET FAR v");
+        assert_eq!(run_without_disk(driver, cores), 4);
+        let words = Vec::from_iter(drop.split(' ').map(|it| it.replace('_', " ")));
+        driver.send(2, encode(&Vec::from_iter(words.iter().map(String::as_str))));
+        for turn in 0..40 {
+            driver.now_ns += 10_000_000;
+            driver.turn(turn % cores);
+            send(driver, 0, "PING");
+        }
+        assert_eq!(driver.text(1), "", "{cores} cores: {drop}");
+        driver.settle();
+        assert!(driver.closed == [0] && driver.text(1).contains("held"), "{cores} cores: {drop}");
+        assert!(run(driver, 2, "EXISTS NEAR FAR").ends_with(":2 "), "{cores} cores: {drop}");
+    }
+}
+
 /// A client pipelines PUBLISH commands, bare or each in a transaction.
 #[test]
 fn publishers_wait_while_much_is_under_way() {

@@ -73,15 +73,17 @@ fn kill_by_user_reaches_the_clients_of_all_nodes_from_any_node() {
     let (cluster, leader, follower) = start();
     converse(&mut client(&cluster, leader), "ACL SETUSER u on >p ~* +@all => OK");
     for (place, script) in [
-        (leader, "CLIENT KILL USER u => 6"),
-        (follower, "CLIENT KILL USER u => 6"),
-        (follower, "READONLY; CLIENT KILL USER u => 6"),
-        (follower, "MULTI; CLIENT KILL USER u; EXEC => 6"),
+        (leader, "CLIENT KILL USER u => 9"),
+        (follower, "CLIENT KILL USER u => 9"),
+        (follower, "READONLY; CLIENT KILL USER u => 9"),
+        (follower, "MULTI; CLIENT KILL USER u; EXEC => 9"),
     ] {
         let mut victims = Vec::new();
-        for (place, reads) in (0..3).flat_map(|it| [(it, "READONLY; GET k"), (it, "GET k")]) {
+        let logins =
+            ["AUTH u p => OK; READONLY; GET k", "AUTH u p => OK; GET k", "GET k; AUTH u p => OK"];
+        for (place, login) in (0..3).flat_map(|place| logins.map(|it| (place, it))) {
             victims.push(client(&cluster, place));
-            converse(victims.last_mut().unwrap(), &format!("AUTH u p => OK; {reads}"));
+            converse(victims.last_mut().unwrap(), login);
         }
         converse(&mut client(&cluster, place), script);
         victims.iter_mut().for_each(assert_closed);
