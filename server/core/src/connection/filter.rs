@@ -220,15 +220,6 @@ impl ClientFilter {
         ClientFilter { applied_at: Some(node), skipped_id, ordered_ns, ..self }
     }
 
-    /// Whether the leader counts this client, which another node's kill has found here.
-    pub(crate) fn is_counted_at_leader(&self, client: &Connection) -> bool {
-        // The leader learns of a login only with the client's next command.
-        let is_known = client.tunnel.as_ref().is_some_and(|tunnel| {
-            tunnel.node().is_some() && tunnel.session_user == client.login.user().name
-        });
-        self.ordered_ns.is_some() && !self.needs_follower() && (is_known || client.closing)
-    }
-
     /// Whether this node decides about the client. A follower does if the filter needs any of its
     /// state, and infers the leader's flags from the proxied commands.
     pub(crate) fn can_decide(&self, client: &Connection) -> bool {

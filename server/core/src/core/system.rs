@@ -107,8 +107,8 @@ fn publish(core: &mut Core) {
     if core.replication.replicas.is_grouped() {
         core.replication.system.wake_by(core.context.now.mono_ns + REPORT_INTERVAL_NS);
         settings::drive(core);
-        for (requester, count) in core.replication.drive_kills(&mut core.context) {
-            core.send_response(requester, CoreResponse::Count(count));
+        for (requester, ids) in core.replication.drive_kills(&mut core.context) {
+            core.send_response(requester, CoreResponse::Killed(ids));
         }
     }
 }

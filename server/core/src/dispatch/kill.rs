@@ -16,18 +16,19 @@ use crate::fan_outs::{PendingFanOut, ReplyKind};
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, total_count};
 
 /// Disconnects this core's matching clients. The caller's own connection closes after its reply.
+/// Returns the ids of the clients that no follower has counted before.
 pub(crate) fn kill_clients(
     core: &mut Core,
     filter: &ClientFilter,
     caller: Option<&mut Connection>,
-) -> u64 {
+) -> Vec<u64> {
     let now = core.context.now;
-    let mut count = 0;
+    let mut ids = Vec::new();
     let mut victims = Vec::new();
     let clients = core.clients.connections.iter();
     for client in clients.filter(|it| filter.can_decide(it) && filter.fits(it, now)) {
         let is_counted = filter.was_applied_to(client);
-        count += u64::from(!is_counted && !filter.is_counted_at_leader(client));
+        ids.extend((!is_counted).then_some(client.client_id));
         // The follower's close may still be in transit. Meanwhile a pending command must not run,
         // and no message must count as delivered.
         let is_listening = client.is_subscribed() || client.listening.is_bound_to_leader();
@@ -40,9 +41,9 @@ pub(crate) fn kill_clients(
     }
     if let Some(caller) = caller.filter(|caller| filter.fits(caller, now)) {
         caller.closing = true;
-        count += 1;
+        ids.push(caller.client_id);
     }
-    count
+    ids
 }
 
 /// Applies the filter on all cores of a follower. The leader decides about the caller itself.
@@ -60,7 +61,7 @@ pub(crate) fn begin_at_follower(core: &mut Core, connection: &mut Connection, ar
         // The leader reports the error, or knows a user that is not here yet.
         return forward_to_leader(core, connection, &command, &[]);
     };
-    let responses = vec![CoreResponse::Count(kill_clients(core, &filter, None))];
+    let responses = vec![CoreResponse::Killed(kill_clients(core, &filter, None))];
     let pending_cores = core.context.config.cores - 1;
     if pending_cores == 0 {
         return forward_to_leader(core, connection, &command, &responses);

@@ -30,7 +30,6 @@ pub(crate) fn move_to_leader(core: &mut Core, connection: &mut Connection) -> bo
     connection.change_session(SessionChange::EventClasses(context.config.notified));
     let mut tunnel = tunnels.take_tunnel(connection);
     tunnel.session = session_of(connection);
-    tunnel.session_user.clone_from(&connection.login.user().name);
     tunnel.queue.set_session(tunnel.session.clone());
     tunnel.resubscription = commands;
     connection.tunnel = Some(tunnel);

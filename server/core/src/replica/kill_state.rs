@@ -19,7 +19,7 @@ pub(super) struct Order {
     pub began_ns: u64,
     pub next_send_ns: u64,
     pub unconfirmed: BTreeSet<NodeId>,
-    pub count: u64,
+    pub client_ids: Vec<u64>,
     /// Until the client has its reply.
     pub requester: Option<Requester>,
 }

@@ -24,19 +24,19 @@ const RESEND_INTERVAL_NS: u64 = 1_000_000_000;
 const ORDERS_MAX: usize = 256;
 
 impl Replication {
-    /// Relays a kill that has closed `count` clients of this core.
+    /// Relays a kill that has closed these clients of this core.
     pub(crate) fn relay_kill(
         &mut self,
         context: &mut Context,
         filter: &ClientFilter,
-        count: u64,
+        client_ids: Vec<u64>,
         requester: Requester,
     ) -> CoreResponse {
         let others = self.membership.other_nodes().map(|(node, _)| node);
         let unconfirmed = BTreeSet::from_iter(others.filter(|it| Some(*it) != filter.applied_at));
         let relayed = filter.relayed.as_ref().filter(|_| !unconfirmed.is_empty());
         let Some(relayed) = relayed.filter(|_| context.is_coordinator()) else {
-            return CoreResponse::Count(count);
+            return CoreResponse::Killed(client_ids);
         };
         let (words, caller_id) = (relayed.words.clone(), relayed.caller_id);
         self.kills.orders.push_back(Order {
@@ -44,7 +44,7 @@ impl Replication {
             began_ns: context.now.mono_ns,
             next_send_ns: 0,
             unconfirmed,
-            count,
+            client_ids,
             requester: Some(requester),
         });
         self.system.wake_by(0);
@@ -52,13 +52,16 @@ impl Replication {
     }
 
     /// Returns the replies that are due.
-    pub(crate) fn drive_kills(&mut self, context: &mut Context) -> Vec<(Requester, u64)> {
+    pub(crate) fn drive_kills(&mut self, context: &mut Context) -> Vec<(Requester, Vec<u64>)> {
         for (from, kill) in std::mem::take(&mut self.settings.kills) {
             self.obey_kill(context, from, &kill);
         }
-        for (from, KillReport { id, count }) in std::mem::take(&mut self.settings.kill_reports) {
+        for (from, KillReport { id, client_ids }) in std::mem::take(&mut self.settings.kill_reports)
+        {
             for order in self.kills.orders.iter_mut().filter(|order| order.kill.id == id) {
-                order.count += if order.unconfirmed.remove(&from) { count } else { 0 };
+                if order.unconfirmed.remove(&from) && order.requester.is_some() {
+                    order.client_ids.extend(&client_ids);
+                }
             }
         }
         if self.kills.orders.is_empty() {
@@ -74,7 +77,8 @@ impl Replication {
             let awaited = Vec::from_iter(order.unconfirmed.intersection(&reachable).copied());
             order.kill.age_ns = now_ns - order.began_ns;
             if awaited.is_empty() || order.kill.age_ns >= lease_duration_ns(context) {
-                replies.extend(order.requester.take().map(|requester| (requester, order.count)));
+                let client_ids = std::mem::take(&mut order.client_ids);
+                replies.extend(order.requester.take().map(|requester| (requester, client_ids)));
             }
             if !awaited.is_empty() && now_ns >= order.next_send_ns {
                 order.next_send_ns = now_ns + RESEND_INTERVAL_NS;
@@ -94,7 +98,7 @@ impl Replication {
 
     fn obey_kill(&mut self, context: &mut Context, from: NodeId, kill: &Kill) {
         let command = OwnedArgs::from_words(kill.words.iter().map(Vec::as_slice));
-        let report = KillReport { id: kill.id, count: 0 };
+        let report = KillReport { id: kill.id, client_ids: Vec::new() };
         let ordered_ns = context.now.mono_ns.saturating_sub(kill.age_ns);
         let Ok(filter) =
             ClientFilter::of_kill(&context.auth.users, kill.caller_id, command.as_args())
@@ -115,14 +119,14 @@ impl Replication {
     }
 
     /// A core's answer to the order of another node.
-    pub(crate) fn on_kill_count(&mut self, context: &mut Context, ticket: u64, count: u64) {
+    pub(crate) fn on_killed(&mut self, context: &mut Context, ticket: u64, client_ids: Vec<u64>) {
         let Some(running) = self.kills.running.get_mut(&ticket) else { return };
-        running.report.count += count;
+        running.report.client_ids.extend(client_ids);
         running.pending_cores -= 1;
-        if running.pending_cores == 0 {
-            let (to, message) = (running.from, Message::Killed(running.report));
-            self.kills.running.remove(&ticket);
-            self.settings.send_settings(&mut self.links, context, to, message);
+        if running.pending_cores == 0
+            && let Some(Running { from, report, .. }) = self.kills.running.remove(&ticket)
+        {
+            self.settings.send_settings(&mut self.links, context, from, Message::Killed(report));
         }
     }
 }

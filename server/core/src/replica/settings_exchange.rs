@@ -57,10 +57,10 @@ pub(super) struct Kill {
     pub age_ns: u64,
 }
 
-#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
 pub(super) struct KillReport {
     pub id: u64,
-    pub count: u64,
+    pub client_ids: Vec<u64>,
 }
 
 /// What the stored settings depend on, beside the submissions.

@@ -146,8 +146,8 @@ impl Core {
                 CoreResponse::Holders { nodes, first } => {
                     self.on_wait_progress(ticket, &nodes, first)
                 }
-                CoreResponse::Count(count) => {
-                    self.replication.on_kill_count(&mut self.context, ticket, count)
+                CoreResponse::Killed(ids) => {
+                    self.replication.on_killed(&mut self.context, ticket, ids)
                 }
                 response => self.jobs.on_stats_response(ticket, response),
             };
@@ -210,8 +210,8 @@ impl Core {
                 list_clients(context, &mut self.clients, requester, caller.as_deref(), filter)
             }
             CoreRequest::KillClients(filter) => {
-                let count = kill::kill_clients(self, filter, caller);
-                self.replication.relay_kill(&mut self.context, filter, count, requester)
+                let ids = kill::kill_clients(self, filter, caller);
+                self.replication.relay_kill(&mut self.context, filter, ids, requester)
             }
             CoreRequest::RedirectTarget(id) => {
                 find_redirect_target(context.id, &mut self.clients, caller, *id)

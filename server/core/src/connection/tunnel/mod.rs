@@ -44,8 +44,6 @@ pub struct Tunnel {
     /// The session state last queued for the leader, and whether it may have changed since.
     pub(crate) session: Vec<u8>,
     pub(crate) session_stale: bool,
-    /// The name of the user in `session`.
-    pub(crate) session_user: Vec<u8>,
     /// Answered commands that change the session here too.
     pub(crate) session_changes: Vec<OwnedArgs>,
     /// Bytes to send before any command.

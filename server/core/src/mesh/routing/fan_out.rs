@@ -2,6 +2,7 @@
 //! INFO, CLIENT LIST and CONFIG SET, whose state is partitioned by core. Some are handled only by
 //! the coordinator (core 0).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::acl::log::{Entry, Refusal};
@@ -144,6 +145,9 @@ pub enum CoreResponse {
     Clients(Vec<(u64, String)>),
     Client(Client),
     Count(u64),
+    /// The ids of the clients that CLIENT KILL has closed. A proxied client is at two nodes, and
+    /// either or both may report it.
+    Killed(Vec<u64>),
     Function(Box<RunningFunction>),
     AclLog(Vec<Entry>),
     Slowlog(Vec<SlowEntry>),
@@ -208,7 +212,15 @@ pub struct SubscriptionChange {
     pub names: Arc<[Name]>,
 }
 
-/// The sum of the cores' counts.
+/// The sum of the cores' counts, or the number of distinct clients that they have killed.
 pub(crate) fn total_count(answers: &[CoreResponse]) -> u64 {
-    answers.iter().map(|it| if let CoreResponse::Count(count) = it { *count } else { 0 }).sum()
+    let (mut sum, mut killed) = (0, BTreeSet::<u64>::new());
+    for answer in answers {
+        match answer {
+            CoreResponse::Count(count) => sum += count,
+            CoreResponse::Killed(ids) => killed.extend(ids),
+            _ => {}
+        }
+    }
+    sum + killed.len() as u64
 }

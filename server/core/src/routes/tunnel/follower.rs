@@ -118,7 +118,6 @@ impl Tunnels {
             let current_session = session_of(connection);
             if current_session != tunnel.session {
                 tunnel.session.clone_from(&current_session);
-                tunnel.session_user.clone_from(&connection.login.user().name);
                 session = Some(current_session);
             }
         }

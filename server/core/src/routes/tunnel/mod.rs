@@ -343,7 +343,6 @@ impl Core {
         let session = session_of(connection);
         if let Some(tunnel) = &mut connection.tunnel {
             tunnel.session.clone_from(&session);
-            tunnel.session_user.clone_from(&connection.login.user().name);
             tunnel.queue.set_session(session);
         }
     }
