@@ -35,3 +35,21 @@ fn a_node_is_drained_beside_rounds_and_trips() {
     });
     cluster.await_equal().unwrap();
 }
+
+#[test]
+fn an_order_is_refused_while_its_opposite_has_yet_to_take_effect() {
+    let cluster = Cluster::start_steady(3).unwrap();
+    cluster.await_pins().unwrap();
+    let leader = cluster.leader().unwrap();
+    let node = ((leader + 1) % 3 + 1).to_string();
+    let mut client = Client::connect(cluster.addresses()[leader]).unwrap();
+    let orders = ["DRAIN", "UNDRAIN"].map(|verb| encode(&["NODES", verb, &node])).concat();
+    // The first order is refused too while an earlier change is under way.
+    let second = (0..100_000).find_map(|_| {
+        client.send_raw(&orders).unwrap();
+        let [first, second] = [(); 2].map(|()| client.read().unwrap().flat());
+        (first == "OK").then_some(second)
+    });
+    assert!(second.as_ref().is_some_and(|it| it.contains("under way")), "{second:?}");
+    cluster.await_reply(leader, "NODES", "drained").unwrap();
+}

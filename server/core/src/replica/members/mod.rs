@@ -21,6 +21,7 @@ pub mod versions;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use replication::group::Members;
 use replication::group::NodeId;
 use replication::group::roster::Roster;
 use replication::ids::Lsn;
@@ -36,6 +37,8 @@ use crate::mesh::members::{
 pub struct Membership {
     /// An accepted change that waits until shard 0 is between two log entries of client writes.
     pub(super) deferred_change: Option<crate::mesh::members::MembershipChange>,
+    /// The members that the last accepted command has asked for.
+    ordered_members: Option<Members>,
     /// The coordinator's latest view.
     pub(super) view: ClusterView,
     /// The view was broadcast at least once. Until then, cores without shards know only the

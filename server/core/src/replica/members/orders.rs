@@ -57,7 +57,10 @@ impl Replication {
         }
         let (target, node) = self.members_after_change(context, &members, change)?;
         if target == members {
-            return Ok(node);
+            return match self.is_about_to_be_undone(context, change) {
+                true => Err(RefusalKind::Busy.because(CHANGE_IN_PROGRESS)),
+                false => Ok(node),
+            };
         }
         if members.roster.layout.split != Split::None {
             return Err(RefusalKind::Busy.because("the shards are being split"));
@@ -73,16 +76,16 @@ impl Replication {
         if !can_start {
             return Err(RefusalKind::Busy.because(CHANGE_IN_PROGRESS));
         }
-        if !self.replicas.change_first_shard(store, &target) {
-            self.membership.deferred_change =
-                store.away.deferred_changes.contains(&0).then_some(change);
-            return self
-                .membership
-                .deferred_change
-                .map(|_| node)
-                .ok_or_else(|| RefusalKind::Busy.because(CHANGE_IN_PROGRESS));
+        let is_proposed = self.replicas.change_first_shard(store, &target);
+        let is_deferred = !is_proposed && store.away.deferred_changes.contains(&0);
+        self.membership.deferred_change = is_deferred.then_some(change);
+        if !is_proposed && !is_deferred {
+            return Err(RefusalKind::Busy.because(CHANGE_IN_PROGRESS));
         }
-        self.membership.deferred_change = None;
+        self.membership.ordered_members = Some(target);
+        if is_deferred {
+            return Ok(node);
+        }
         self.membership.split.failure = None;
         tracing::info!(
             core = context.id,
@@ -91,6 +94,15 @@ impl Replication {
             "changing cluster membership"
         );
         Ok(node)
+    }
+
+    /// Whether an accepted change has yet to take effect, and `change` would be needed after it.
+    fn is_about_to_be_undone(&self, context: &Context, change: MembershipChange) -> bool {
+        let is_pending = self.membership.deferred_change.is_some()
+            || self.replicas.get(FIRST_SHARD.0).is_some_and(|it| !it.group.can_change());
+        self.membership.ordered_members.as_ref().filter(|_| is_pending).is_some_and(|ordered| {
+            self.members_after_change(context, ordered, change).is_ok_and(|(it, _)| it != *ordered)
+        })
     }
 
     /// Returns whether a change still waits for shard 0.
