@@ -124,6 +124,8 @@ fn choose_route(
     let input = ahead.peek(&core.context, connection, (commands_max, SCATTER_BYTES_MAX));
     let plan = can_scatter.then(|| BatchPlan::new(core, connection, (spec, args), (ahead, input)));
     let plan = plan.flatten().filter(|plan| needed.len() > 1 || plan.totals.input_commands > 0);
+    // Reads alone may be retried. The invalidations of their first run would precede their replies.
+    let plan = plan.filter(|plan| plan.totals.writes || !connection.listening.tracks_reads);
     let planned = plan.as_ref().map_or(0, |plan| plan.totals.input_commands);
     let is_short =
         plan.as_ref().is_some_and(|plan| plan.is_ordered() && planned < ROUND_SHARERS_MIN);

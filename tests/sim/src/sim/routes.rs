@@ -255,10 +255,12 @@ fn scattered_commands_know_their_tracking_client() {
             .unwrap()
     };
     let before = scattered(driver);
-    // Both reads travel in one scatter.
-    send(driver, 1, "MGET {NEAR}b {FAR}b");
-    assert_eq!(run(driver, 0, "MGET NEAR FAR"), "*2 _ _ ");
-    assert_eq!(driver.text(1), "*2\r\n_\r\n_\r\n");
+    // Both pipelines travel in one scatter.
+    send(driver, 1, "MSET {NEAR}x 1 {FAR}x 1; MGET {NEAR}b {FAR}b");
+    assert_eq!(run(driver, 0, "MSET {NEAR}y 1 {FAR}y 1; MGET NEAR FAR"), "+OK *2 _ _ ");
+    assert_eq!(driver.text(1), "+OK\r\n*2\r\n_\r\n_\r\n");
+    // Tracked reads alone are not scattered, because that may run them twice.
+    assert_eq!(run(driver, 0, "MGET {NEAR}z {FAR}z"), "*2 _ _ ");
     assert_eq!(run(driver, 0, "MSET NEAR 1 {FAR}b 1"), "+OK ");
     assert_eq!(driver.text(1).matches("invalidate").count(), 1);
     assert_eq!(scattered(driver), before + 3);
