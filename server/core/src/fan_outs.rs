@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base::acl::user::User;
 use base::machine::io::ConnId;
+use engine::args::OwnedArgs;
 
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
@@ -38,6 +39,8 @@ pub enum ReplyKind {
     KillOne,
     /// CLIENT KILL at a follower: this encoded command goes to the leader next.
     ForwardKill(Vec<u8>),
+    /// SCRIPT KILL at a follower: the command goes to the leader unless it has killed a script.
+    ForwardScriptKill(OwnedArgs),
     KillScripts,
     FunctionStats,
     /// CLIENT TRACKING ON, until the client with this id is found.

@@ -146,6 +146,25 @@ fn endless_scripts_yield_to_a_drain_and_to_a_kill_at_their_follower() {
     }
 }
 
+/// Other cores hear nothing of a script that holds no shard.
+#[test]
+fn kill_at_a_follower_reports_a_script_without_keys_on_any_core() {
+    let cluster = Cluster::start_steady(3).unwrap();
+    let leader = cluster.leader().unwrap();
+    // At least one follower has two cores, and accepts clients on them in turn.
+    for place in [(leader + 1) % 3, (leader + 2) % 3] {
+        cluster.await_close(place).unwrap();
+        let mut operator = cluster.servers[place].as_ref().unwrap().client().unwrap();
+        let readers = [(); 4].map(|()| cluster.reader(place).unwrap());
+        for mut looping in readers {
+            looping.send(&["EVAL_RO", "while true do end", "0"]).unwrap();
+            operator.await_reply("SCRIPT KILL", "OK").unwrap();
+            assert!(looping.read().unwrap().flat().contains("killed"));
+        }
+        assert!(operator.run("SCRIPT KILL").unwrap().flat().starts_with("NOTBUSY"));
+    }
+}
+
 #[test]
 fn a_long_exec_without_a_script_outlasts_failover_and_nobody_is_told_busy() {
     const COUNT: usize = 100_000;

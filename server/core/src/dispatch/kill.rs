@@ -1,8 +1,10 @@
 //! CLIENT KILL. A follower disconnects its own clients first, because the leader knows only those
 //! that have forwarded a command. It then forwards the command, and adds the two counts.
-//! A kill by user goes on to all other nodes (`replica/kills.rs`).
+//! A kill by user goes on to all other nodes (`replica/kills.rs`). SCRIPT KILL likewise tries the
+//! follower's own cores first.
 
-use engine::args::Args;
+use engine::args::{Args, OwnedArgs};
+use engine::command::table::find_command;
 
 use crate::connection::Connection;
 use crate::connection::filter::ClientFilter;
@@ -48,11 +50,8 @@ pub(crate) fn kill_clients(
 
 /// Applies the filter on all cores of a follower. The leader decides about the caller itself.
 pub(crate) fn begin_at_follower(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
-    if connection.is_tunnel_busy() {
-        return core.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
-    }
-    if connection.replies.has_held() {
-        return core.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
+    if let Some(until) = earlier_replies(connection) {
+        return core.waiting.enter(connection, Waiting::for_tunnel(args, until));
     }
     let mut command = Vec::new();
     write_command(&mut command, args.iter_from(0));
@@ -62,15 +61,60 @@ pub(crate) fn begin_at_follower(core: &mut Core, connection: &mut Connection, ar
         return forward_to_leader(core, connection, &command, &[]);
     };
     let responses = vec![CoreResponse::Killed(kill_clients(core, &filter, None))];
-    let pending_cores = core.context.config.cores - 1;
-    if pending_cores == 0 {
+    if core.context.config.cores == 1 {
         return forward_to_leader(core, connection, &command, &responses);
     }
-    let (ticket, reply_kind) = (core.context.next_ticket(), ReplyKind::ForwardKill(command));
-    let pending =
-        PendingFanOut { conn: connection.id, purpose: reply_kind, pending_cores, responses };
+    let (request, purpose) = (CoreRequest::KillClients(filter), ReplyKind::ForwardKill(command));
+    ask_other_cores(core, connection, &request, purpose, responses);
+}
+
+/// SCRIPT KILL at a follower whose other cores may run a script that this core has not heard of.
+pub(crate) fn begin_script_kill(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
+    if let Some(until) = earlier_replies(connection) {
+        return core.waiting.enter(connection, Waiting::for_tunnel(args, until));
+    }
+    let purpose = ReplyKind::ForwardScriptKill(OwnedArgs::copy_of(args));
+    ask_other_cores(core, connection, &CoreRequest::KillScripts, purpose, Vec::new());
+}
+
+pub(crate) fn end_script_kill(
+    core: &mut Core,
+    connection: &mut Connection,
+    args: Args<'_>,
+    killed_count: u64,
+) {
+    let Core { context, waiting, tunnels, .. } = core;
+    if connection.closing {
+        return;
+    }
+    waiting.leave(connection);
+    match find_command(args) {
+        Ok(spec) if killed_count == 0 => {
+            tunnels.proxy_command(context, waiting, connection, spec, args)
+        }
+        _ => connection.reply_ok(),
+    }
+}
+
+/// What a command must wait for, if the client is still owed replies.
+fn earlier_replies(connection: &Connection) -> Option<TunnelWait> {
+    match connection.is_tunnel_busy() {
+        true => Some(TunnelWait::Empty),
+        false => connection.replies.has_held().then_some(TunnelWait::Local),
+    }
+}
+
+fn ask_other_cores(
+    core: &mut Core,
+    connection: &mut Connection,
+    request: &CoreRequest,
+    purpose: ReplyKind,
+    responses: Vec<CoreResponse>,
+) {
+    let (ticket, pending_cores) = (core.context.next_ticket(), core.context.config.cores - 1);
+    let pending = PendingFanOut { conn: connection.id, purpose, pending_cores, responses };
     core.fan_outs.pending.insert(ticket, pending);
-    core.context.request_from_other_cores(ticket, &CoreRequest::KillClients(filter));
+    core.context.request_from_other_cores(ticket, request);
     core.waiting.enter(connection, Waiting::Answer);
 }
 

@@ -19,7 +19,6 @@ use replication::buggify::{self, Point};
 
 use crate::context::Context;
 use crate::mesh::message::Message;
-use crate::mesh::routing::fan_out::CoreRequest;
 use crate::mesh::routing::fan_out::{CoreResponse, Requester};
 use crate::mesh::routing::job::JobUpdate;
 use crate::mesh::routing::job::Occupation;
@@ -211,15 +210,6 @@ impl LongJobs {
         });
         let busy = self.occupations.iter().map(|occupation| busy_from_ns(context, occupation));
         jobs.chain(busy.filter(|at_ns| *at_ns > now_ns)).min()
-    }
-
-    /// SCRIPT KILL at a follower, which runs read-only scripts itself. Returns true if one is known
-    /// to run here, in which case the command is not proxied to the leader.
-    pub(crate) fn kill_at_follower(&mut self, context: &mut Context) -> bool {
-        if !self.has_scripts() {
-            context.broadcast_to_cores(&CoreRequest::KillScripts);
-        }
-        self.has_scripts()
     }
 
     /// Applies a job update on this core and sends it to all other cores.

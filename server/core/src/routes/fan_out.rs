@@ -163,6 +163,11 @@ impl Core {
             kill::forward_to_leader(self, &mut connection, command, &pending.responses);
             return self.reschedule_connection(connection);
         }
+        if let ReplyKind::ForwardScriptKill(command) = &pending.purpose {
+            let count = total_count(&pending.responses);
+            kill::end_script_kill(self, &mut connection, command.as_args(), count);
+            return self.reschedule_connection(connection);
+        }
         let shards = &mut self.store.shards;
         self.pubsub.on_fan_out_complete(&mut self.context, shards, &mut connection, &mut pending);
         let unsent_bytes = connection.replies.unsent_bytes();
@@ -354,7 +359,7 @@ impl Core {
         let count = total_count(responses);
         write_reply(protocol, |reply| match reply_kind {
             ReplyKind::Ok => reply.ok(),
-            ReplyKind::Nothing | ReplyKind::ForwardKill(_) => {}
+            ReplyKind::Nothing | ReplyKind::ForwardKill(_) | ReplyKind::ForwardScriptKill(_) => {}
             ReplyKind::Encoded(bytes) => reply.raw(bytes),
             ReplyKind::Count => reply.integer(count as i64),
             ReplyKind::CountUpTo(limit) => reply.integer(count.min(*limit) as i64),

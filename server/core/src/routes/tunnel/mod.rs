@@ -53,6 +53,7 @@ use crate::connection::tunnel::{TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
 use crate::core::Core;
+use crate::dispatch::kill;
 use crate::dispatch::order::{is_writer, may_write};
 use crate::failover::subscribers;
 use crate::mesh::message::{Message, Silence};
@@ -126,7 +127,10 @@ impl Core {
             Place::Primary => match spec.run {
                 Run::Server(ServerCommand::Exec) => self.exec_as_follower(connection, spec, args),
                 Run::Server(ServerCommand::ClientCommand) if spec.is(Property::KillsClients) => {
-                    crate::dispatch::kill::begin_at_follower(self, connection, args)
+                    kill::begin_at_follower(self, connection, args)
+                }
+                _ if spec.is(Property::KillsScript) && self.context.config.cores > 1 => {
+                    kill::begin_script_kill(self, connection, args)
                 }
                 _ => {
                     self.cache_proxied_script(spec, args);
@@ -143,11 +147,8 @@ impl Core {
         spec: &CommandSpec,
         args: Args<'_>,
     ) -> Place {
-        let kills_local_script = spec.is_subcommand()
-            && spec.is(Property::KillsScript)
-            && self.jobs.kill_at_follower(&mut self.context);
         match execution_site(connection, spec) {
-            _ if kills_local_script => Place::Node,
+            _ if spec.is(Property::KillsScript) && self.jobs.has_scripts() => Place::Node,
             // Answer locally: the node list matters most when there is no leader.
             Place::Primary if self.is_leaderless_nodes_query(spec, args) => Place::Node,
             Place::Node if dry_run_deletion(spec, args).is_some() => Place::Primary,
