@@ -281,8 +281,10 @@ fn waiver_leaves_out_only_the_refused_index() {
     let server = source.site.start("target", "").unwrap();
     let target = &mut server.client().unwrap();
     converse(target, "ACL SETUSER u on >p +@all ~d:* ~quoring-ctl:*");
-    source.run("HSET d:1 t x; FT.CREATE a PREFIX 1 secret: SCHEMA t TEXT");
+    source.run("HSET d:1 t x");
     mirror(&source, server.address(), "--user u --password p").ends(2, "may hide keys");
+    // An index that is already in the archive would be refused before the keys are examined.
+    source.run("FT.CREATE a PREFIX 1 secret: SCHEMA t TEXT");
     converse(target, "ACL SETUSER u %W~* => OK");
     mirror(&source, server.address(), "--user u --password p").ends(2, "refuses FT.CREATE \"a\"");
     let tool = mirror(&source, server.address(), "--user u --password p --skip-unsupported");
