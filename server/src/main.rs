@@ -83,7 +83,9 @@ fn start(flags: Flags) -> Result<(), StartError> {
             "more cores than the CPU quota: under load all will be paused. Lower --cores"
         );
     }
-    placement?.install();
+    let placement = placement?;
+    config.cores_min = config.cores_min.map(|_| placement.least_active_cores(config.cores));
+    placement.install();
     let is_durable = config.durability != Durability::None;
     let files = startup::next_start::files(&config);
     let tls_path = stored_tls::path(&config);

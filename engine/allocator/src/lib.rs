@@ -69,6 +69,10 @@ unsafe extern "C" {
     #[link_name = "quoring_abandon"]
     pub safe fn abandon();
 
+    /// As [`abandon`], for one segment. Returns its size, or 0 if there is none.
+    #[link_name = "quoring_abandon_segment"]
+    pub safe fn abandon_segment() -> usize;
+
     /// Lets the calling thread take over the pages of ended threads. It must trim them or end:
     /// a sleeping owner would keep them resident after their data is deleted.
     #[link_name = "quoring_allow_adoption"]

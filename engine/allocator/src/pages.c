@@ -145,6 +145,19 @@ void quoring_abandon(void) {
   _mi_heap_collect_abandon(mi_heap_get_default());
 }
 
+size_t quoring_abandon_segment(void) {
+  mi_heap_t* heap = mi_heap_get_default();
+  for (size_t bin = MI_BIN_FULL + 1; bin-- > 0;) {
+    mi_page_t* page = heap->pages[bin].first;
+    if (page == NULL) continue;
+    mi_segment_t* segment = _mi_page_segment(page);
+    const size_t bytes = segment->segment_size;
+    mi_segment_force_abandon(segment, &heap->tld->segments);
+    return bytes;
+  }
+  return 0;
+}
+
 void quoring_allow_adoption(void) {
   may_adopt = true;
 }

@@ -71,7 +71,7 @@ impl TermRuns {
     }
 
     /// Drops the entries before this one.
-    pub(crate) fn cut_before(&mut self, index: Index) {
+    pub fn cut_before(&mut self, index: Index) {
         if self.last().is_none_or(|last| index > last) {
             return self.runs.clear();
         }

@@ -498,7 +498,7 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
     /// the current one has room. Such parts are only probed, unless that finds a record.
     fn scan_past_end(&mut self) -> Result<RecordsPastEnd, RecoveryError> {
         let tail = &self.tail;
-        let first_probed = match self.source.last_start() == Some(tail.incarnation) {
+        let first_probed = match self.source.last_start().is_some_and(|it| it <= tail.incarnation) {
             true if tail.sealed => tail.segment,
             _ if tail.offset + 2 * PROBED_BYTES <= tail.segment_bytes => tail.segment + 1,
             _ => u64::MAX,

@@ -224,6 +224,24 @@ impl LogWriter {
         self.votes.retain(|shard, _| is_owned(*shard));
     }
 
+    /// Returns the vote of a shard that passes to another core, and stops rewriting it.
+    pub fn take_vote(&mut self, shard: ShardId) -> Option<Vote> {
+        self.votes.remove(&shard)
+    }
+
+    /// Gives all further records a later incarnation, which begins with the votes as a start does.
+    pub fn begin_incarnation(&mut self, incarnation: Incarnation) {
+        assert!(incarnation > self.incarnation, "an incarnation is never used twice");
+        self.incarnation = incarnation;
+        self.rewrite_votes();
+    }
+
+    fn rewrite_votes(&mut self) {
+        for (shard, vote) in self.votes.clone() {
+            self.append_vote(shard, vote);
+        }
+    }
+
     /// Lowers the payload limit below that of recovery.
     pub fn set_payload_bytes_max(&mut self, bytes: usize) {
         assert!(bytes <= PAYLOAD_BYTES_MAX, "recovery must read what is written");

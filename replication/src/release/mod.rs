@@ -77,6 +77,12 @@ struct ShardState {
     ended: Option<Index>,
 }
 
+/// A shard's release point on its way to the tracker of another core.
+pub struct MovedPoint {
+    state: ShardState,
+    early_reports: Vec<CommitReport>,
+}
+
 /// The release points of a core's shards. A model of a cluster explores its states
 /// (`tests/tests/models/takeover`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -140,6 +146,25 @@ impl ReleaseTracker {
         assert!(state.undecided.is_empty(), "a shard resumes before it has entries");
         state.committed = index;
         state.released = index;
+    }
+
+    /// Takes all that is known about a shard which passes to another core.
+    pub fn take(&mut self, shard: ShardId) -> MovedPoint {
+        let early = self.early_reports.extract_if(.., |(receiver, _), _| *receiver == shard);
+        let early_reports: Vec<_> = early.flat_map(|(_, reports)| reports).collect();
+        self.early_count -= early_reports.len();
+        self.advanced_shards.retain(|other| *other != shard);
+        MovedPoint { state: std::mem::take(&mut self.shards[usize::from(shard.0)]), early_reports }
+    }
+
+    /// Continues where another core's tracker has left a shard.
+    pub fn put(&mut self, shard: ShardId, MovedPoint { state, early_reports }: MovedPoint) {
+        self.advanced_shards.extend(state.has_advanced.then_some(shard));
+        self.shards[usize::from(shard.0)] = state;
+        self.early_count += early_reports.len();
+        for report in early_reports {
+            self.early_reports.entry((shard, report.to_index)).or_default().push(report);
+        }
     }
 
     /// Restores the recovered value of [`ReleaseTracker::note_ended`].

@@ -199,6 +199,7 @@ impl Draft {
             Some(earlier) => earlier,
             None => EarlierStarts::new(files, input, incarnation)?,
         };
+        earlier.advance_to(incarnation);
         let result = self.read_earlier_starts(&mut earlier, files, input);
         let incomplete_through = earlier.incomplete_through(input, &self.tails);
         self.earlier = Some(earlier);

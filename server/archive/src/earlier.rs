@@ -1,8 +1,8 @@
-//! Reads the records that a node wrote before its current start. With another number of cores, a
+//! Reads the records that a node wrote before its current incarnation. With other active cores, a
 //! shard's earlier records are in another log than its current ones, or in one that is now unused.
 //!
-//! Invariant: all records of one start (incarnation) are read before any of the next. A shard has
-//! one log in each start, so its records arrive in the order in which they were written.
+//! Invariant: all records of one incarnation are read before any of the next. A shard has
+//! one log in each incarnation, so its records arrive in the order in which they were written.
 
 use replication::ids::Lsn;
 use replication::log::LogIdentity;
@@ -17,7 +17,7 @@ pub(crate) struct EarlierStarts {
     /// The incarnation being read.
     incarnation: u64,
     logs: Vec<Log>,
-    /// By shard: the incarnation and the log of its last record.
+    /// By shard: the incarnation and the log of its last record, if those are known.
     sources: Vec<Option<(u64, usize)>>,
     last_read: usize,
 }
@@ -56,6 +56,17 @@ impl EarlierStarts {
         }
         let sources = vec![None; input.shard_count];
         Ok(EarlierStarts { current_incarnation, incarnation: 0, logs, sources, last_read: 0 })
+    }
+
+    /// Follows a change of the active cores. What was the current incarnation is now an earlier one.
+    pub(crate) fn advance_to(&mut self, current_incarnation: u64) {
+        if std::mem::replace(&mut self.current_incarnation, current_incarnation)
+            != current_incarnation
+        {
+            let used_logs = self.logs.iter_mut().filter(|log| log.unused.is_none());
+            used_logs.for_each(|log| log.next_incarnation = 0);
+            self.sources.fill(None);
+        }
     }
 
     /// The log to read next, preferably one with an `awaited` shard. `None` once all are read.
@@ -104,7 +115,7 @@ impl EarlierStarts {
         };
         let mut on_hole = || {
             let sources = self.sources.iter().zip(&mut *entries);
-            let of_this_log = sources.filter(|(source, _)| source.is_some_and(|it| it.1 == number));
+            let of_this_log = sources.filter(|(source, _)| source.is_none_or(|it| it.1 == number));
             of_this_log.for_each(|(_, entries)| entries.on_hole());
         };
         let record = match tail.next_through(files, view, self.incarnation) {
@@ -133,8 +144,8 @@ impl EarlierStarts {
         }
         let before = self.sources[shard].replace((self.incarnation, number));
         // The missing records may include this shard's.
-        if before.is_some_and(|(incarnation, log)| log != number && incarnation < *hole_incarnation)
-        {
+        let follows_others = |(incarnation, log)| log != number && incarnation < *hole_incarnation;
+        if before.map_or(*hole_incarnation == self.incarnation, follows_others) {
             entries[shard].on_hole();
         }
         entries[shard].add_record(header, payload, incomplete_through)?;

@@ -711,3 +711,31 @@ pub const KEPT_INPUT_BYTES_MAX: usize = 256 << 10;
 /// their entries are unreleased, up to twice the second number.
 pub const AUTHOR_RECORDS_MIN: usize = 1 << 10;
 pub const AUTHOR_RECORDS_MAX: usize = 1 << 16;
+
+/// An active core is saturated if it works for this share of two samples in a row.
+pub const CORE_SATURATED_PERCENT: u8 = 85;
+
+/// A saturated core multiplies the active cores by this factor, so that three steps reach 64.
+pub const CORE_GROWTH_FACTOR: usize = 4;
+
+/// Fewer cores remain active if the peaks of such a period would have kept them at most this busy.
+pub const CORE_CALM_NS: u64 = 5_000_000_000;
+pub const CORE_CALM_PERCENT: usize = 50;
+
+/// A smaller load is not worth waking the coordinator for.
+pub const CORE_LOAD_PERCENT_MIN: u8 = 3;
+
+/// A change of the active cores waits this long for lasting work to end, while clients are served.
+pub const CORE_PREPARATION_NS_MAX: u64 = 2_000_000_000;
+
+/// It then pauses clients for at most this long in each of two stages. The limit doubles whenever
+/// that was too short for a saturated core.
+pub const CORE_PAUSE_NS_MIN: u64 = 10_000_000;
+pub const CORE_PAUSE_NS_MAX: u64 = 1_280_000_000;
+
+/// The longest time between two attempts to reduce the active cores.
+pub const CORE_RETRY_NS_MAX: u64 = 300_000_000_000;
+
+/// A client moves to an active core once it has sent this many commands. For fewer, the move would
+/// cost more than forwarding them.
+pub const RELOCATION_COMMANDS: u64 = 8;

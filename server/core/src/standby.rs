@@ -61,7 +61,11 @@ impl Standby {
     }
 
     pub(crate) fn is_busy(&self) -> bool {
-        self.is_step_running || self.cycle.is_some()
+        self.is_step_running || self.has_cycle()
+    }
+
+    pub(crate) fn has_cycle(&self) -> bool {
+        self.cycle.is_some()
     }
 
     pub(crate) fn on_role_changed(&mut self) {

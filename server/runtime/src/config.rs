@@ -30,6 +30,8 @@ pub struct Config {
     pub poll_us: u32,
     /// Whether a core may poll for an event that it expects. `poll_us` applies in any case.
     pub may_poll: bool,
+    /// Whether the machines get samples of their load.
+    pub reports_load: bool,
     /// Seconds of silence before TCP probes a client, 0 for never.
     pub keepalive_s: u32,
     /// The number of clients to reserve descriptors for.
@@ -82,6 +84,7 @@ impl Default for Config {
             io: Io::default(),
             poll_us: 0,
             may_poll: true,
+            reports_load: false,
             keepalive_s: 300,
             clients_max: 10_000,
             log: None,

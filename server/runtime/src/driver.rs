@@ -21,6 +21,7 @@ use super::file::{Done, LogFiles, Operation};
 use super::jobs::Jobs;
 use super::limits::{DRAIN_NS_MAX, TURN_COMPLETIONS_MAX};
 use super::listeners::Listeners;
+use super::load::LoadMeter;
 use super::mesh::{Mesh, Packet};
 use super::ring::Ring;
 use super::shared::{CoreId, Shared};
@@ -55,6 +56,7 @@ pub(crate) struct Driver<M: Drives> {
     may_poll: bool,
     poll_backoff: Backoff,
     contention: Contention,
+    load: LoadMeter,
     listeners: Listeners,
     event_armed: bool,
     completions: Vec<Completion>,
@@ -113,6 +115,7 @@ impl<M: Drives> Driver<M> {
             may_poll: config.may_poll,
             poll_backoff: Backoff::default(),
             contention,
+            load: LoadMeter::new(config.reports_load),
             listeners: Listeners::new(config, core, listeners),
             event_armed: false,
             completions: Vec::with_capacity(TURN_COMPLETIONS_MAX),
@@ -198,6 +201,9 @@ impl<M: Drives> Driver<M> {
         self.signal_shutdown()?;
         self.connections.report_disconnects(&mut self.state.machine);
         self.deliver_mesh()?;
+        if let Some(percent) = self.load.sample_if_due(now.mono_ns) {
+            self.state.machine.on_input(Input::Load { percent });
+        }
         self.deliver_done();
         if self.dials.has_failed() {
             self.deliver_failed_dials()?;

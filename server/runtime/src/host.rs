@@ -112,6 +112,10 @@ impl Heap for ProcessHeap {
     fn trim(&self) -> bool {
         allocator::trim()
     }
+
+    fn give_up_pages(&self) -> u64 {
+        allocator::abandon_segment() as u64
+    }
 }
 
 impl Host for Machine {

@@ -53,6 +53,7 @@ pub mod host;
 pub mod jobs;
 pub mod limits;
 mod listeners;
+mod load;
 pub mod log_output;
 mod memory_guard;
 mod mesh;

@@ -181,6 +181,9 @@ pub(crate) const CONFIRMED_SLEEPS_MAX: u8 = 4;
 /// How often a core reads how long it has waited for its processor.
 pub(crate) const CONTENTION_PERIOD_NS: u64 = 50_000_000;
 
+/// How often a core measures its load. Three steps of two samples each take a quarter of a second.
+pub(crate) const LOAD_PERIOD_NS: u64 = 30_000_000;
+
 /// A period tells nothing unless the core wanted its processor for this long.
 pub(crate) const CONTENTION_DEMAND_NS_MIN: u64 = 5_000_000;
 

@@ -8,6 +8,9 @@
 //!
 //! A stale copy of a segment has the current one's name. So `reach-<core>-<record>` names a record
 //! that the core's log must reach, with `reached-<incarnation>` beside it.
+//!
+//! A change of the active cores begins a new incarnation. `onward-<incarnation>` says that all
+//! later incarnations in the logs belong to this startup, so that the markers still apply.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -19,6 +22,7 @@ const END_PREFIX: &str = "end-";
 const ENDS_PREFIX: &str = "ends-";
 const REACH_PREFIX: &str = "reach-";
 const REACHED_PREFIX: &str = "reached-";
+const ONWARD_PREFIX: &str = "onward-";
 
 /// The numbers in a marker's name: a core or shard, and its segment, record or index.
 type Marker = (u16, u64);
@@ -37,6 +41,8 @@ pub struct NewestFiles {
     pub reached: Vec<Marker>,
     /// Markers from different times coexist, so files were copied into the directory.
     pub mixed: bool,
+    /// The markers also apply to logs with later incarnations.
+    pub is_onward: bool,
 }
 
 impl NewestFiles {
@@ -73,7 +79,9 @@ impl NewestFiles {
         if reached_incarnation != Some(incarnation) {
             reached.clear();
         }
-        Ok(Some(NewestFiles { directory, incarnation, segments, ends, reached, mixed }))
+        let is_onward =
+            directory.join(format!("{ONWARD_PREFIX}{incarnation:016x}")).try_exists()?;
+        Ok(Some(NewestFiles { directory, incarnation, segments, ends, reached, mixed, is_onward }))
     }
 
     /// Updates the markers after recovery, before clients are served. On return, a power failure
@@ -111,6 +119,17 @@ impl NewestFiles {
         File::open(data)?.sync_all()
     }
 
+    /// Keeps the markers from being applied to later incarnations. This needs no disk space.
+    pub fn disown(data: &Path) -> io::Result<()> {
+        match NewestFiles::load(data)? {
+            Some(NewestFiles { directory, incarnation, is_onward: true, .. }) => {
+                fs::remove_file(directory.join(format!("{ONWARD_PREFIX}{incarnation:016x}")))?;
+                File::open(directory)?.sync_all()
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Removes the markers, so that the next startup accepts the logs as they are.
     pub fn forget(data: &Path) -> io::Result<()> {
         while let Some(markers) = NewestFiles::load(data)? {
@@ -127,7 +146,7 @@ fn rewrite_end_and_reach(
     ends: Option<&[Marker]>,
     reached: &[Marker],
 ) -> io::Result<()> {
-    let prefixes = [END_PREFIX, ENDS_PREFIX, REACH_PREFIX, REACHED_PREFIX];
+    let prefixes = [END_PREFIX, ENDS_PREFIX, REACH_PREFIX, REACHED_PREFIX, ONWARD_PREFIX];
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -139,6 +158,7 @@ fn rewrite_end_and_reach(
     let create = |name: String| File::create(directory.join(name)).map(drop);
     reached.iter().try_for_each(|marker| create(marker_name(REACH_PREFIX, *marker)))?;
     create(format!("{REACHED_PREFIX}{incarnation:016x}"))?;
+    create(format!("{ONWARD_PREFIX}{incarnation:016x}"))?;
     let Some(ends) = ends else { return Ok(()) };
     ends.iter().try_for_each(|end| create(marker_name(END_PREFIX, *end)))?;
     create(format!("{ENDS_PREFIX}{incarnation:016x}"))

@@ -53,6 +53,14 @@ impl Placement {
         }
     }
 
+    /// The least number of active cores with which every shard stays on its NUMA node: one for each
+    /// node if the nodes have equally many cores, and otherwise all `cores`.
+    pub fn least_active_cores(&self, cores: usize) -> usize {
+        let nodes = self.cores.chunk_by(|one, next| one.numa_node == next.numa_node);
+        let sizes: Vec<usize> = nodes.map(<[Cpu]>::len).collect();
+        if sizes.iter().all(|size| *size == sizes[0]) { sizes.len().max(1) } else { cores }
+    }
+
     /// Those of `cpus` that lie on a core's NUMA node.
     fn near(&self, core: usize, cpus: &[Cpu]) -> Vec<usize> {
         ids(cpus.iter().filter(|cpu| cpu.numa_node == self.cores[core].numa_node))

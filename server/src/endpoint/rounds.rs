@@ -1,6 +1,7 @@
 //! Queries all cores for the metrics port and builds the responses. A round is one query per core.
 //! HTTP requests share the round in flight, so a stuck core has at most three queries queued.
 
+use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
@@ -95,11 +96,13 @@ impl Health {
 pub(super) struct Scrape {
     round: Round,
     sum: Box<Snapshot>,
+    /// The `core_changes` of this round's snapshots.
+    core_changes: BTreeSet<u64>,
 }
 
 impl Scrape {
     pub(super) fn new(mailbox: &Arc<Mailbox>) -> Scrape {
-        Scrape { round: Round::new(mailbox), sum: Box::default() }
+        Scrape { round: Round::new(mailbox), sum: Box::default(), core_changes: BTreeSet::new() }
     }
 
     /// Returns the `/metrics` response once it is requested and available.
@@ -107,7 +110,10 @@ impl Scrape {
         let mut page = Page::default();
         while let Some(response) = self.round.receive() {
             match response {
-                ProbeResponse::Snapshot(snapshot) => self.sum.add(&snapshot),
+                ProbeResponse::Snapshot(snapshot) => {
+                    self.core_changes.insert(snapshot.core_changes);
+                    self.sum.add(&snapshot);
+                }
                 ProbeResponse::Readiness(_) => {}
                 ProbeResponse::Info(info, sum) => {
                     add_info(&mut page, &info);
@@ -117,8 +123,13 @@ impl Scrape {
                 }
             }
             if self.round.pending_cores.is_empty() {
-                // Core 0 has the state of peer links and leadership.
-                self.round.send_query(0, ProbeRequest::Info(std::mem::take(&mut self.sum)), now);
+                let sum = std::mem::take(&mut self.sum);
+                match std::mem::take(&mut self.core_changes).len() {
+                    // Core 0 has the state of peer links and leadership.
+                    1 => self.round.send_query(0, ProbeRequest::Info(sum), now),
+                    // Shards have moved, so the sum has some twice or not at all.
+                    _ => _ = self.round.begin(now, || ProbeRequest::Snapshot),
+                }
             }
         }
         if !is_wanted {

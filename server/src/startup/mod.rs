@@ -81,7 +81,7 @@ use storage::archive::copies;
 use storage::known_peers::PersistedPeers;
 use storage::marker::Marker;
 use storage::new_directory::parent_of;
-use storage::newest::{Newest, next_incarnation};
+use storage::newest::Newest;
 use storage::recovery::Recovered;
 pub(crate) use storage::recovery::may_be_torn;
 use storage::replay::Replayed;
@@ -264,8 +264,7 @@ fn open_directory(
         if unattended::has_missed_rotation(config, identity, tls.nodes.as_deref()) {
             return Err(unattended::retire_directory(&config.dir).into());
         }
-        let incarnation = next_incarnation(&prepared.recovered.tails);
-        let begun = identity.begin_start(&config.dir, incarnation, seeds[1] as u32);
+        let begun = identity.begin_start(&config.dir, seeds[1] as u32);
         begun.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()))?;
     }
     config.access.take_rescue(&config.dir, &config.encryption.keyring)?;
@@ -624,6 +623,7 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
         cores: Some(config.cores),
         io: config.io.unwrap_or_default(),
         poll_us: config.poll_us,
+        reports_load: config.follows_load(),
         may_poll: Topology::of_this_process().is_ok_and(|it| it.has_time_to_poll(config.cores)),
         keepalive_s: config.tcp_keepalive_s,
         clients_max: config.maxclients as u32,

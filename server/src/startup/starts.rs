@@ -7,7 +7,6 @@ use base::config::cluster::Cluster;
 use base::directory::identity::Identity;
 use base::machine::file_watch::{NeededSegment, RetiredLog};
 use base::machine::host::Host;
-use base::placement::home_of;
 use faults::Fault;
 use replication::group::{GroupStart, NodeId, Vote};
 use replication::ids::{Incarnation, Index, ShardId, Term};
@@ -50,7 +49,7 @@ pub fn deal_out(
     (0..config.cores as u16)
         .map(|id| {
             let owned: Vec<_> = (0..shard_count)
-                .filter(|shard| home_of(*shard, shard_count, config.cores) == id)
+                .filter(|shard| config.active_cores_at_start().owner_of(*shard, shard_count) == id)
                 .filter_map(|shard| shards.take(shard))
                 .collect();
             let log = log_identity.map(|node| {
@@ -206,7 +205,8 @@ fn open_log(
     let mut log = LogWriter::new(identity, keyring, segment_bytes, tail, incarnation);
     log.set_writes_in_flight_max(config.log_writes_in_flight);
     log.set_payload_bytes_max(config.entry.bytes_max() + TRANSACTION_BYTES_MAX);
-    log.keep_votes_of(|shard| home_of(shard.0.into(), shard_count, config.cores) == identity.core);
+    let own_shards = config.active_cores_at_start().shards_of(identity.core, shard_count);
+    log.keep_votes_of(|shard| own_shards.contains(&shard.0));
     log
 }
 

@@ -29,6 +29,8 @@ pub struct Newest {
     pub reached: Vec<(u16, Lsn)>,
     /// Markers from different times coexist.
     pub mixed: bool,
+    /// Later incarnations stem from changes of the active cores, not from other startups.
+    pub is_onward: bool,
 }
 
 impl Newest {
@@ -36,11 +38,11 @@ impl Newest {
         let markers = NewestFiles::load(directory);
         let markers =
             markers.map_err(|error| marker_error("read", directory, &error))?.unwrap_or_default();
-        let NewestFiles { incarnation, segments, ends, reached, mixed, .. } = markers;
+        let NewestFiles { incarnation, segments, ends, reached, mixed, is_onward, .. } = markers;
         let end = |(shard, index)| (ShardId(shard), Index(index));
         let ends = ends.map(|ends| ends.into_iter().map(end).collect());
         let reached = reached.into_iter().map(|(core, record)| (core, Lsn(record))).collect();
-        Ok(Newest { incarnation, segments, ends, reached, mixed })
+        Ok(Newest { incarnation, segments, ends, reached, mixed, is_onward })
     }
 
     /// A server that became a cluster since its last startup may have received checkpoints. The
@@ -105,13 +107,17 @@ impl Newest {
         ))
     }
 
+    /// Whether a startup that has not renewed the markers has written to these logs.
+    fn is_outdated(&self, tails: &[Tail]) -> bool {
+        !self.is_onward && tails.iter().any(|tail| tail.incarnation.0 > self.incarnation)
+    }
+
     /// Cores whose logs end before a record that they once reached, and that record.
     pub(crate) fn shortened(&self, tails: &[Tail]) -> Vec<(u16, Lsn)> {
-        let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
         let is_short = |(core, record): &&(u16, Lsn)| {
             tails.get(usize::from(*core)).is_some_and(|tail| tail.last_lsn < *record)
         };
-        match latest > self.incarnation || Fault::ReachForgotten.is_injected() {
+        match self.is_outdated(tails) || Fault::ReachForgotten.is_injected() {
             true => Vec::new(),
             false => self.reached.iter().filter(is_short).copied().collect(),
         }
@@ -140,8 +146,7 @@ impl Newest {
 
     /// Shards whose checkpoints are ahead of anything ever logged.
     pub(crate) fn shards_beyond(&self, tails: &[Tail], covered: &[Index]) -> Vec<ShardId> {
-        let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
-        let Some(ends) = self.ends.as_ref().filter(|_| latest <= self.incarnation) else {
+        let Some(ends) = self.ends.as_ref().filter(|_| !self.is_outdated(tails)) else {
             return Vec::new();
         };
         if Fault::TimesUnchecked.is_injected() {
@@ -154,9 +159,8 @@ impl Newest {
     /// The core and number of each missing newest segment. Empty if a version without markers has
     /// run since, which may have removed obsolete segments.
     pub fn lost(&self, tails: &[Tail]) -> Vec<(u16, u64)> {
-        let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
         let is_missing = |(core, segment): &&(u16, u64)| newest_segment(tails, *core) < *segment;
-        match latest > self.incarnation {
+        match self.is_outdated(tails) {
             true => Vec::new(),
             false => self.segments.iter().filter(is_missing).copied().collect(),
         }
@@ -170,7 +174,8 @@ impl Newest {
         let ends = covered.map(|covered| beyond_logs(tails, covered));
         let active_logs = (0..).zip(tails).filter(|(_, tail)| tail.newest > 0);
         let reached = active_logs.map(|(core, tail)| (core, tail.last_content())).collect();
-        Newest { incarnation: next_incarnation(tails).0, segments, ends, reached, mixed: false }
+        let incarnation = next_incarnation(tails).0;
+        Newest { incarnation, segments, ends, reached, mixed: false, is_onward: true }
     }
 
     /// Stores the markers for the next startup. They may be skipped on a full disk.
@@ -185,10 +190,12 @@ impl Newest {
             let reached: Vec<_> = reached.collect();
             NewestFiles::renew(before, directory, incarnation, segments, ends.as_deref(), &reached)
         });
-        match renewed {
-            Err(error) if !may_lack(&error) => Err(marker_error("write", directory, &error)),
-            _ => Ok(()),
-        }
+        // The markers of an earlier startup must not be applied to the logs of this one.
+        let kept = renewed.or_else(|error| match may_lack(&error) {
+            true => NewestFiles::disown(directory),
+            false => Err(error),
+        });
+        kept.map_err(|error| marker_error("write", directory, &error))
     }
 }
 

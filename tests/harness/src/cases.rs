@@ -2,6 +2,9 @@
 //! compare commands' replies with expected values.
 
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
 
 use super::{Client, Cluster, Server, Value};
 
@@ -61,4 +64,15 @@ pub fn converse(client: &mut Client, script: &str) {
 #[track_caller]
 pub fn hear(client: &mut Client, expected: &str) {
     assert_eq!(client.read().expect(expected).flat(), expected);
+}
+
+/// Asks for a number of active cores until the server has it.
+pub fn activate_cores(client: &mut Client, count: usize) -> Result<()> {
+    let began = Instant::now();
+    while !client.run("INFO server")?.flat().contains(&format!("active_cores:{count}\r")) {
+        ensure!(began.elapsed() < Duration::from_secs(60), "{count} cores are never active");
+        client.run(&format!("DEBUG ACTIVE-CORES {count}"))?;
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(())
 }

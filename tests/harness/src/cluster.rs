@@ -149,7 +149,11 @@ impl Cluster {
         let cores = (1 + self.starts % 2).to_string();
         let shards = SHARDS.to_string();
         let base_flags = [
-            "--cores",
+            if self.more.iter().any(|flag| flag == "--cores-max") {
+                "--cores-max"
+            } else {
+                "--cores"
+            },
             &cores,
             "--shards",
             &shards,

@@ -36,10 +36,12 @@ pub enum Feature {
     MixedSettings,
     /// Active once a connection's replies and data have equalled those of a lone server.
     Sessions,
+    /// Active once the number of a node's active cores has changed.
+    ActiveCores,
 }
 
 /// In the order of the bits of [`Features`]: first the variants of [`Feature`], then the constants.
-const NAMES: [&str; 14] = [
+const NAMES: [&str; 15] = [
     "journal",
     "ordered-writes",
     "encryption",
@@ -53,6 +55,7 @@ const NAMES: [&str; 14] = [
     "small-disk",
     "mixed-settings",
     "sessions",
+    "active-cores",
     "shared-connections",
 ];
 
@@ -80,7 +83,7 @@ impl Features {
     /// A server with default settings on a virtual disk.
     pub(crate) const DEFAULT: Features = Features::of(&[Feature::Journal, Feature::OrderedWrites]);
     /// Active once a reply was checked while several later requests were in flight.
-    pub(crate) const SHARED_CONNECTIONS: Features = Features(1 << 13);
+    pub(crate) const SHARED_CONNECTIONS: Features = Features(1 << 14);
 
     pub(crate) const fn of(features: &[Feature]) -> Features {
         match features {

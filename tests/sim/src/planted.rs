@@ -25,6 +25,17 @@ pub(crate) const OF_CACHES: [Fault; 4] = [
     Fault::CacheOutlivesLeader,
 ];
 
+/// The faults in a change of the active cores.
+pub(crate) const OF_CORE_CHANGES: [Fault; 7] = [
+    Fault::IncarnationShared,
+    Fault::MovedUnwritten,
+    Fault::ReadersLeftBehind,
+    Fault::VoteLeftBehind,
+    Fault::MovedVotesUnawaited,
+    Fault::LeaseLeftBehind,
+    Fault::CoresPolledOnce,
+];
+
 /// A seed that fails with a planted bug, and only then.
 #[derive(Debug)]
 pub struct Finding {
@@ -121,6 +132,9 @@ pub(crate) use planted;
 pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce(Selection) -> T) -> T {
     match fault {
         Fault::ReferenceKept => run(Features::DEFAULT.with(Feature::Tiering).into()),
+        _ if OF_CORE_CHANGES.contains(&fault) => {
+            run(Features::DEFAULT.with(Feature::ActiveCores).into())
+        }
         // Either of these two safeguards keeps a standalone server's last transactions.
         Fault::GrowsUndecided => Fault::EmptyEntryEnds.plant_in(|| run(Features::DEFAULT.into())),
         _ => run(Features::DEFAULT.into()),

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use harness::cases::activate_cores;
 use harness::client::encode;
 use harness::{Client, Cluster};
 
@@ -52,4 +53,38 @@ fn an_order_is_refused_while_its_opposite_has_yet_to_take_effect() {
     });
     assert!(second.as_ref().is_some_and(|it| it.contains("under way")), "{second:?}");
     cluster.await_reply(leader, "NODES", "drained").unwrap();
+}
+
+#[test]
+fn active_cores_change_on_all_nodes_while_a_follower_forwards_writes() {
+    let flags = ["--cores-max", "4", "--shards", "4", "--election-timeout-ms", "3000"];
+    let mut cluster = Cluster::start_with(3, &flags).unwrap();
+    let (leader, is_done) = (cluster.leader().unwrap(), AtomicBool::new(false));
+    let addresses = cluster.addresses();
+    let write = || {
+        let mut client = Client::connect(addresses[(leader + 1) % 3]).unwrap();
+        let rounds =
+            (1..1_000_000).take_while(|round| *round == 1 || !is_done.load(Ordering::Relaxed));
+        let count = |round: &u32| {
+            for key in ["a", "b", "c", "d"] {
+                assert_eq!(client.run(&format!("INCR {key}")).unwrap().flat(), round.to_string());
+            }
+        };
+        rounds.inspect(count).last().unwrap()
+    };
+    let rounds = std::thread::scope(|scope| {
+        let writer = scope.spawn(write);
+        let mut changes = [4, 2, 1, 3].into_iter().flat_map(|it| addresses.iter().zip([it; 3]));
+        let changed = changes.try_for_each(|(address, count)| {
+            activate_cores(&mut Client::connect(*address)?, count)
+        });
+        is_done.store(true, Ordering::Relaxed);
+        changed.unwrap();
+        writer.join().unwrap()
+    });
+    assert_eq!(cluster.leader().unwrap(), leader);
+    (0..3).for_each(|node| cluster.kill(node).unwrap());
+    (0..3).for_each(|node| cluster.start_node(node).unwrap());
+    assert_eq!(cluster.ask("MGET a b c d").unwrap().flat(), vec![rounds.to_string(); 4].join(" "));
+    cluster.await_equal().unwrap();
 }

@@ -7,6 +7,7 @@ mod forwarding;
 mod lease;
 mod prefixes;
 mod read_points;
+mod reassignment;
 mod reports;
 mod split;
 mod takeover;

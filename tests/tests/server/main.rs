@@ -1,6 +1,7 @@
 //! Tests of a standalone server, one module per topic. `QUORING_BIN` overrides the binary.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
+mod active_cores;
 mod admin;
 mod archive_continuity;
 mod audit;

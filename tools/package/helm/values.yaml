@@ -11,6 +11,7 @@ image:
 replicas: 3
 # Only `quoring-ctl split` changes it later. A shard uses one core at a time.
 shards: 16
+# The most cores that the load may activate.
 cores: 2
 # At most three quarters of the memory limit.
 maxmemory: 1500mb

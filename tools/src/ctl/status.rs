@@ -171,10 +171,14 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
     );
     let writes = if health::standby_state(info).is_some() { "refused: read-only" } else { "taken" };
     let scope = if info.is_spread() { " in the shards that this node leads" } else { "" };
+    let cores = match (info.text("active_cores"), info.text("cores")?) {
+        (Ok(active), all) if active != all => format!("{active} of {all} active"),
+        (_, all) => all.to_owned(),
+    };
     Ok(vec![
         ("version", info.text("quoring_version")?.to_owned()),
         ("uptime", duration(info.number("uptime_in_seconds")?)),
-        ("cores", info.text("cores")?.to_owned()),
+        ("cores", cores),
         ("durability", info.text("durability")?.to_owned()),
         ("encryption", encryption(info)),
         ("clients", clients(info)?),

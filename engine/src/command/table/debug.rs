@@ -11,6 +11,16 @@ commands! {
         arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
         run: Container, place: Node,
         subcommands: {
+            "active-cores" "" {
+                summary: "Tries once to change the number of active cores.",
+                group: "server", since: "1.0.0", cost: "",
+                arity: 3, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
+                run: Server(Debug), place: Node,
+                help: [
+                    "ACTIVE-CORES <count>",
+                    "    Tries once to change the number of active cores. INFO shows the result.",
+                ],
+            }
             "digest" "" {
                 summary: "Returns a digest of all data.",
                 group: "server", since: "1.0.0", cost: "",

@@ -108,10 +108,7 @@ impl LogWriter {
         if released_any {
             let first = self.segments[0].number;
             self.sparse_index.release_before(first);
-            let votes: Vec<_> = self.votes.iter().map(|(shard, vote)| (*shard, *vote)).collect();
-            for (shard, vote) in votes {
-                self.append_vote(shard, vote);
-            }
+            self.rewrite_votes();
             self.append_release();
             self.retry();
         }

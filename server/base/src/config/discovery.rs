@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use super::Config;
 use super::healing::Healing;
-use crate::placement::CorePorts;
+use crate::placement::{ActiveCores, CorePorts};
 
 /// The maximum DNS name length.
 const NAME_BYTES_MAX: usize = 253;
@@ -92,6 +92,21 @@ impl Config {
             ("", None) => format!("{}:{}", peer_address.ip(), peer_address.port()),
             (name, _) => name.into(),
         }
+    }
+
+    /// The number of cores that are active at the start.
+    pub fn cores_at_start(&self) -> usize {
+        // A client of a core's port expects that core to own certain slots.
+        self.cores_min.filter(|_| !self.discovery.has_core_ports).unwrap_or(self.cores)
+    }
+
+    /// Whether the number of active cores follows the load.
+    pub fn follows_load(&self) -> bool {
+        self.cores_at_start() < self.cores
+    }
+
+    pub fn active_cores_at_start(&self) -> ActiveCores {
+        ActiveCores::new(self.cores_at_start(), self.cores)
     }
 
     pub fn core_ports(&self) -> Option<CorePorts> {

@@ -119,7 +119,9 @@ impl Flags {
         let rows = self.values.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
         config.overrides.flag_names = rows.map(|setting| setting.name).collect();
         settings::take_all(&mut config, self.values).map_err(ConfigError)?;
+        config.cores_min = (config.cores == 0 && config.cpus.is_empty()).then_some(1);
         config.cores = match (config.cores, config.cpus.len()) {
+            (0, 0) if config.cores_max > 0 => config.cores_max,
             (0, 0) => default_cores(&config).clamp(1, CORES_MAX),
             (0, 1) => {
                 tracing::warn!("cpus names one CPU, so there is one core. For a count, set cores");

@@ -159,7 +159,12 @@ pub struct Config {
     pub bind: Vec<IpAddr>,
     pub metrics: MetricsPort,
     pub dir: PathBuf,
+    /// All cores, active or not.
     pub cores: usize,
+    /// The setting `cores-max`, or 0.
+    pub cores_max: usize,
+    /// The least number of active cores, if that number follows the load (ADR 125).
+    pub cores_min: Option<usize>,
     /// The CPUs for the cores, ascending. Empty: the server chooses.
     pub cpus: Vec<usize>,
     /// Whether a core polls for an event that it expects soon.
@@ -341,6 +346,8 @@ impl Default for Config {
             metrics: MetricsPort::default(),
             dir: PathBuf::from(DIR_DEFAULT),
             cores: 1,
+            cores_max: 0,
+            cores_min: None,
             cpus: Vec::new(),
             polls: true,
             orders_writes: true,

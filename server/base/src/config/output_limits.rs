@@ -116,12 +116,12 @@ impl ClientMemory {
 
     /// The limit for the clients of one core, if there is one.
     #[inline]
-    pub fn share_bytes(self, maxmemory_bytes: u64, cores: usize) -> Option<usize> {
+    pub fn share_bytes(self, maxmemory_bytes: u64, (part, whole): (usize, usize)) -> Option<usize> {
         let bytes = match self {
             ClientMemory::Bytes(bytes) => bytes,
             ClientMemory::Percent(percent) => maxmemory_bytes / 100 * percent,
         };
-        (bytes > 0).then(|| (bytes as usize / cores).max(CLIENT_MEMORY_BYTES_MIN))
+        (bytes > 0).then(|| (bytes as usize / whole * part).max(CLIENT_MEMORY_BYTES_MIN))
     }
 }
 

@@ -10,7 +10,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use replication::ids::Incarnation;
 use replication::link::start::{StartHistory, StartId};
 use serde::{Deserialize, Serialize};
 
@@ -131,19 +130,12 @@ impl Identity {
         }
     }
 
-    /// Records a new startup before any peer learns of it. `incarnation` is the startup counter in
-    /// the logs, the only one that older versions advance. `chance` is a random tag.
-    pub fn begin_start(
-        &mut self,
-        directory: &Path,
-        incarnation: Incarnation,
-        chance: u32,
-    ) -> io::Result<()> {
+    /// Records a new startup before any peer learns of it. `chance` is a random tag.
+    pub fn begin_start(&mut self, directory: &Path, chance: u32) -> io::Result<()> {
         if !self.is_grouped() {
             return Ok(());
         }
-        let logged = u32::try_from(incarnation.0).unwrap_or(u32::MAX);
-        let count = self.origin.start.count.checked_add(1).map(|count| count.max(logged));
+        let count = self.origin.start.count.checked_add(1);
         let count = count.ok_or_else(|| io::Error::other("it was started 4294967295 times"))?;
         self.origin.start = StartId { count, chance };
         self.origin.starts.begin(self.origin.start);
@@ -204,7 +196,7 @@ mod tests {
     #[test]
     fn copy_is_rejected_and_moved_directory_accepted() {
         let (folder, mut identity) = node_of_a_cluster();
-        identity.begin_start(folder.path(), Incarnation(1), 7).unwrap();
+        identity.begin_start(folder.path(), 7).unwrap();
         let parent = tempfile::tempdir().unwrap();
         let (moved, copy) = (parent.path().join("moved"), parent.path().join("copy"));
         fs::create_dir(&copy).unwrap();
@@ -237,7 +229,7 @@ mod tests {
     fn origin_is_checksummed_and_file_is_private() {
         let (folder, mut identity) = node_of_a_cluster();
         identity.origin.met.insert(2, StartId { count: 9, chance: 4_000_000_000 });
-        identity.begin_start(folder.path(), Incarnation(1), 7).unwrap();
+        identity.begin_start(folder.path(), 7).unwrap();
         let read = Identity::load(folder.path()).unwrap();
         assert_eq!(read.origin.met, identity.origin.met);
         assert_eq!(read.origin.starts, identity.origin.starts);

@@ -28,6 +28,10 @@ pub trait Heap: Sync {
 
     /// Returns some free pages of the calling thread to the system. False if there were none.
     fn trim(&self) -> bool;
+
+    /// Gives up some pages of the calling thread, so that other threads can take them over and
+    /// reuse what is freed in them. Returns their size, or 0 if the thread has none left.
+    fn give_up_pages(&self) -> u64;
 }
 
 /// Why a running server could not start again.

@@ -81,6 +81,9 @@ pub enum Input<'a, M, W> {
     Mesh { from: u16, message: M },
     /// A log operation ended.
     Log(W),
+    /// The share of the time since the previous sample in which the core's thread has worked.
+    /// Polling does not count. A sleeping core takes no samples.
+    Load { percent: u8 },
     /// SIGTERM or SIGINT: drain and stop.
     Shutdown,
 }

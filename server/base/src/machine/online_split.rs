@@ -10,7 +10,7 @@ use replication::group::roster::Roster;
 use replication::group::{Members, NodeId, SnapshotMeta};
 use serde::{Deserialize, Serialize};
 
-use crate::placement::home_of;
+use crate::placement::ActiveCores;
 
 /// A proposed split. It is the same on all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,10 +87,10 @@ impl SplitHistory {
         self.last.as_ref().filter(|_| self.needs_parents)
     }
 
-    pub fn for_archiver(&self, cores: usize) -> Option<LoggedSplit> {
+    pub fn for_archiver(&self, cores: ActiveCores) -> Option<LoggedSplit> {
         let (mut logged, point) = (LoggedSplit::default(), self.last.as_ref()?.point.clone());
         let count = point.parents.len();
-        logged.owners = (0..count).map(|parent| home_of(parent, count, cores)).collect();
+        logged.owners = (0..count).map(|parent| cores.owner_of(parent, count)).collect();
         logged.point = point;
         logged.previous_index = self.previous_index;
         Some(logged)

@@ -11,8 +11,9 @@ use engine::reply::Reply;
 use engine::value::limits::LIST_PACKED_THRESHOLD_BYTES;
 
 use crate::connection::Connection;
-use crate::context::Context;
+use crate::context::{COORDINATOR, Context};
 use crate::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::reassignment::ReassignmentMessage;
 use crate::mesh::routing::fan_out::{CoreRequest, DebugSetting};
 
 const DEBUG_NOT_ALLOWED: CommandError = CommandError::new(
@@ -41,7 +42,7 @@ pub(crate) fn check_debug_allowed(
 }
 
 pub(crate) fn debug_command(
-    context: &Context,
+    context: &mut Context,
     fan_outs: &mut FanOuts,
     connection: &mut Connection,
     subcommand: &str,
@@ -49,6 +50,7 @@ pub(crate) fn debug_command(
 ) {
     match subcommand {
         "sleep" | "spin" => block_core(context, connection, subcommand, args.at(2)),
+        "active-cores" => request_active_cores(context, connection, args.at(2)),
         "set-active-expire" => {
             let on = parse_i64(args.at(2)).unwrap_or(0) != 0;
             let request = CoreRequest::Debug(DebugSetting::ActiveExpire(on));
@@ -88,6 +90,18 @@ pub(crate) fn debug_command(
             connection.reply(|reply| write_protocol(reply, &kind));
         }
     }
+}
+
+/// Makes one attempt, whose result INFO shows. The load may change the number again at any time.
+fn request_active_cores(context: &mut Context, connection: &mut Connection, count: &[u8]) {
+    let (least, most) = (context.config.cores_at_start(), context.config.cores);
+    let count = parse_i64(count).and_then(|count| usize::try_from(count).ok());
+    let Some(count) = count.filter(|count| (least..=most).contains(count)) else {
+        let error = format!("ERR this server has at least {least} and at most {most} active cores");
+        return connection.reply(|reply| reply.error(&error));
+    };
+    context.outbox.send(COORDINATOR, ReassignmentMessage::Wanted(count).into());
+    connection.reply_ok();
 }
 
 /// Blocks this core and all its clients, as in Redis. Other cores keep running. In a cluster, SLEEP

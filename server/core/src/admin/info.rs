@@ -197,7 +197,8 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
          redis_build_id:0\r\nmonotonic_clock:POSIX clock_gettime\r\ngcc_version:0.0.0\r\n\
          process_id:{}\r\ntcp_port:{}\r\n\
          server_time_usec:{}\r\nlru_clock:{}\r\nuptime_in_seconds:{uptime_s}\r\n\
-         uptime_in_days:{}\r\ncores:{}\r\nshards:{}\r\nrun_id:{}\r\nhz:10\r\n\
+         uptime_in_days:{}\r\ncores:{}\r\nactive_cores:{}\r\nshards:{}\r\n\
+         run_id:{}\r\nhz:10\r\n\
          configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
          executable:{}\r\nconfig_file:{}\r\navailability_zone:{}\r\n\
          quoring_restart_obstacle:{}\r\n{unfinished}{}",
@@ -210,6 +211,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
         (context.now.unix_ms / 1000) & LRU_CLOCK_MAX,
         uptime_s / 86_400,
         context.config.cores,
+        context.active_cores().count(),
         store.shards.count(),
         context.shared.run_id,
         std::env::current_exe().unwrap_or_default().display(),

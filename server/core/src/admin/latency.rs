@@ -106,6 +106,7 @@ fn advice(name: &str) -> &'static str {
         "command" | "fast-command" => {
             "SLOWLOG GET shows which commands; large values and whole-keyspace commands are usual"
         }
+        "core-change" => "clients waited while shards passed to other cores; `cores` prevents that",
         "expire-cycle" => "many keys expire at the same moment; spread their times",
         "stage-queue" => "commands wait for a busy core, or for a log that is behind",
         "stage-run" => "writes share their turn with long commands; SLOWLOG STAGES names them",

@@ -51,13 +51,16 @@ pub(crate) fn drive(core: &mut Core) {
 /// On core 0: starts the archiver step or the cut that is due.
 fn schedule(core: &mut Core) {
     let Core { context, checkpoints, replication, trips, .. } = core;
+    let incarnation = checkpoints.current_incarnation(context);
     let archiving = &mut checkpoints.archiving;
     archiving.due_ns = u64::MAX;
-    let is_busy = archiving.poll.is_some() || trips.has_request(|it| matches!(it, Purpose::Cut));
+    let is_busy = archiving.poll.is_some()
+        || replication.reassignment.is_directing
+        || trips.has_request(|it| matches!(it, Purpose::Cut));
     if is_busy || !context.config.archive.is_on() || !context.is_coordinator() {
         return;
     }
-    archiving.incarnation = checkpoints.incarnation.0;
+    archiving.incarnation = incarnation.0;
     replication.membership.pass_upload_requests(archiving);
     archiving.other_nodes = replication.membership.other_nodes().map(|(node, _)| node.0).collect();
     archiving.has_peers = !archiving.other_nodes.is_empty();

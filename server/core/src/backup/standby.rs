@@ -91,9 +91,9 @@ fn schedule_cycle(core: &mut Core) {
         core.standby.due_ns =
             now_ns + if do_writes_wait { RETRY_NS } else { step_interval_ns(&core.context) / 10 };
     }
-    let Core { context, standby, checkpoints, .. } = core;
+    let Core { context, standby, checkpoints, replication, .. } = core;
     match context.system.role.standby() {
-        _ if standby.is_busy() => {}
+        _ if standby.is_busy() || replication.reassignment.is_directing => {}
         None => standby.stop_following(),
         Some(_) if now_ns < standby.next_cycle_ns => {
             standby.due_ns = standby.due_ns.min(standby.next_cycle_ns);

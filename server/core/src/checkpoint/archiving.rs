@@ -63,7 +63,7 @@ pub struct Archiving {
     pub shutdowns: ShutdownTracker,
     /// The cluster has other nodes.
     pub has_peers: bool,
-    /// The number of the node's current start.
+    /// The incarnation of the records that the logs append now.
     pub(crate) incarnation: u64,
     pub(crate) other_nodes: Vec<u64>,
     /// The positions of the cores' logs, for answering a backfill request.
@@ -455,7 +455,7 @@ impl Archiving {
             is_confirmed: self.is_confirmed(context.now.mono_ns),
             unix_ms: context.now.unix_ms,
             nonce: context.rng.next_u64(),
-            split: context.splits.for_archiver(context.config.cores),
+            split: context.splits.for_archiver(context.active_cores()),
         };
         let steps = if leader_epoch.is_some() { 1 } else { ARCHIVE_WATCH_STEPS };
         let pause_ns = (settings.every_ms * 1_000_000).saturating_mul(steps);

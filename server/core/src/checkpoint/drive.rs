@@ -276,6 +276,7 @@ impl Checkpoints {
                 }
                 self.may_release = true;
                 self.summary.is_due = true;
+                self.announce_coverage(context, ShardId(shard));
                 self.check_space(context, store);
             }
             Outcome::Abandoned(reason) if reason.what == CANCELLED => {
@@ -332,10 +333,12 @@ impl Checkpoints {
         &mut self,
         context: &mut Context,
         log: &LogWriter,
-        groups: impl Iterator<Item = (u16, &'g Group)>,
+        groups: impl Iterator<Item = (u16, &'g Group, Index)>,
     ) {
-        let terms = groups.map(|(shard, group)| {
-            (ShardId(shard), group.terms_through(self.files[usize::from(shard)].newest()))
+        let terms = groups.map(|(shard, group, first_in_log)| {
+            let mut terms = group.terms_through(self.files[usize::from(shard)].newest());
+            terms.cut_before(first_in_log);
+            (ShardId(shard), terms)
         });
         let is_covered = |shard, index| self.is_saved(shard, index);
         let summary = log.summarize(&is_covered, self.summary.written_lsn, terms);
@@ -532,7 +535,7 @@ impl Checkpoints {
 
 /// The reason for abandoning a checkpoint without a failure.
 const MEMBERS_CHANGED: &str = "the membership changed";
-const CANCELLED: &str = "BGSAVE CANCEL";
+pub(super) const CANCELLED: &str = "it was cancelled";
 
 /// The state of replication, as far as checkpoints depend on it.
 #[derive(Clone, Copy, Default)]

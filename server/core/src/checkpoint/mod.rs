@@ -5,7 +5,8 @@
 //!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
 //!   `stagger`: turns among the cores. `split`: new shards. `shrinkage`: after a flush.
 //!   `summary`: the file that lets a start skip the covered log. `timing`: figures for INFO.
-//!   `damage`, `soundness`: files that must be rewritten from memory.
+//!   `damage`, `soundness`: files that must be rewritten from memory. `moving`: shards that pass
+//!   to another core.
 //!
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
@@ -14,6 +15,7 @@ pub(crate) mod archiving;
 pub(crate) mod cutting;
 mod damage;
 pub mod drive;
+pub(crate) mod moving;
 pub mod pinned;
 pub(crate) mod presence;
 mod shrinkage;

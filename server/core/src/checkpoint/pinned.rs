@@ -6,7 +6,7 @@
 //! An idle shard therefore gets an empty entry, which allows a second checkpoint after its last
 //! change. A follower asks the leader for it, whose own log may not be growing.
 //!
-//! After a start with another number of cores, a log has entries of shards that other cores own.
+//! After a change of the active cores, a log has entries of shards that other cores own.
 //! Its core asks those about their checkpoints.
 
 use std::collections::BTreeSet;
@@ -135,9 +135,19 @@ impl Checkpoints {
         std::mem::take(&mut self.log_growth.idle_followed)
     }
 
-    pub(crate) fn on_log_covered(&mut self, shard: ShardId, index: Index) {
+    /// Tells the other cores of a new checkpoint. An inactive core would never ask, since its log
+    /// does not grow.
+    pub(super) fn announce_coverage(&self, context: &mut Context, shard: ShardId) {
+        if context.config.follows_load() && !context.splits.needs_parents {
+            for core in context.other_cores() {
+                context.outbox.send(core, Message::LogCovered(shard, self.covered_index(shard)));
+            }
+        }
+    }
+
+    pub(crate) fn on_log_covered(&mut self, context: &Context, shard: ShardId, index: Index) {
         // An answer from before a split is below the first index of the new shards.
-        if index > self.covered_index(shard) {
+        if index > self.covered_index(shard) && !context.local_shards().contains(&shard.0) {
             self.log_growth.covered_elsewhere.insert(shard, index);
             self.may_release = true;
         }

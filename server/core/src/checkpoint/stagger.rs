@@ -32,7 +32,11 @@ impl Checkpoints {
     /// The rate limit and slice size of a shard's checkpoint. It yields unless it is urgent.
     pub(super) fn pace(&self, context: &Context, shard: u16) -> (u64, usize) {
         let now_ns = context.now.mono_ns;
-        let configured = context.config.checkpoint_bytes_per_second;
+        // Requested checkpoints would run on all cores at once, whereas due ones take turns.
+        let configured = match context.config.checkpoint_bytes_per_second {
+            rate if self.requested.is_empty() => rate,
+            rate => context.for_group(rate),
+        };
         let rate = self.rate_limit(shard, configured);
         let may_yield = rate == configured && rate > 0;
         match context.host.log_device().filter(|it| may_yield && it.is_in_use(now_ns)) {

@@ -123,15 +123,26 @@ impl WaitingRoom {
             self.pinning_tickets.remove(&ticket).then(|| destination_pin(&blocked.command, waiter));
         let args = blocked.command.as_args();
         for (key, waiter) in blocked.keys.iter().map(|at| (args.at(*at), waiter)).chain(pin) {
-            let keys = OwnedArgs::from_words([key]);
-            let shard = store.shards.shard_of(key);
-            if store.shards.holds(shard) || context.owns_shard(shard) {
-                self.unregister_waiter(store, db, &keys, waiter);
-            } else {
-                context
-                    .outbox
-                    .send(context.shard_owners()[shard], Message::Forget { db, keys, waiter });
-            }
+            self.forget(context, store, db, OwnedArgs::from_words([key]), waiter);
+        }
+    }
+
+    /// Unregisters a waiter from keys of one shard, on whichever core that is.
+    pub(crate) fn forget(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        db: u16,
+        keys: OwnedArgs,
+        waiter: Waiter,
+    ) {
+        let shard = store.shards.shard_of(keys.as_args().at(0));
+        if store.shards.holds(shard) || context.owns_shard(shard) {
+            self.unregister_waiter(store, db, &keys, waiter);
+        } else {
+            context
+                .outbox
+                .send(context.shard_owners()[shard], Message::Forget { db, keys, waiter });
         }
     }
 

@@ -126,6 +126,9 @@ impl Clients {
         let login = context.initial_login();
         let mut connection = Connection::new(conn, client_id, peer, local, login, context.now);
         connection.is_sentinel = context.config.discovery.is_sentinel_port(local.port());
+        if !context.is_active_core() {
+            connection.replies.affinity.relocate_at(Some(base::limits::RELOCATION_COMMANDS));
+        }
         if context
             .config
             .all_ports_of_cores()

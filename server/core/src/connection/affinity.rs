@@ -14,6 +14,8 @@ pub(crate) struct Affinity {
     doublings: u8,
     /// The only core of the operation that was routed last, and the command count then.
     routed: Option<(u16, u64)>,
+    /// The command count from which the connection is to move to an active core, whatever the vote.
+    relocates_at: Option<u64>,
 }
 
 impl Affinity {
@@ -46,9 +48,27 @@ impl Affinity {
         }
     }
 
+    /// Forgets the vote, whose candidate may have become inactive. `None` cancels a relocation.
+    pub(crate) fn relocate_at(&mut self, commands: Option<u64>) {
+        (self.votes, self.routed, self.relocates_at) = (0, None, commands);
+    }
+
+    pub(crate) fn is_relocating(&self) -> bool {
+        self.relocates_at.is_some()
+    }
+
+    /// Whether a connection that has sent `total` commands is to be offered to another core.
+    #[inline]
+    pub(crate) fn is_due(&self, threshold: u32, total: u64) -> bool {
+        match self.relocates_at {
+            Some(commands) => total >= commands && threshold > 0,
+            None => self.has_reached(threshold),
+        }
+    }
+
     /// A threshold of 0 is never reached.
     #[inline]
-    pub(crate) fn has_reached(&self, threshold: u32) -> bool {
+    fn has_reached(&self, threshold: u32) -> bool {
         self.votes > 0 && threshold > 0 && self.votes >> self.doublings >= u64::from(threshold)
     }
 

@@ -321,6 +321,11 @@ impl Connection {
         wanted >= bytes_min && (1..wanted).contains(&self.query.len()) && !self.closing
     }
 
+    /// Whether a command has begun to run, or to arrive in a buffer that the runtime may hold.
+    pub(crate) fn has_partial_work(&self, long_word_bytes_min: usize) -> bool {
+        self.pieces.is_some() || self.parser.bytes_wanted() >= long_word_bytes_min
+    }
+
     /// Whether more replies are due from shards, independently of any client's action.
     pub(crate) fn awaits_shards(&self) -> bool {
         match self.replies.has_held() {

@@ -28,7 +28,7 @@ use base::machine::host::Host;
 use base::machine::io::{Now, Output};
 use base::machine::large::LargeWork;
 use base::machine::node::Node;
-use base::placement::{home_of, shards_of};
+use base::placement::ActiveCores;
 use budget::{Backpressure, Budget, Housekeeping};
 use engine::args::Args;
 use engine::command::property::Property;
@@ -61,7 +61,11 @@ pub struct Context {
     /// The engine's part of the configuration, in its own form.
     pub settings: Settings,
     /// The core that owns each shard.
-    pub homes: Vec<u16>,
+    homes: Vec<u16>,
+    local_shards: std::ops::Range<u16>,
+    active_cores: ActiveCores,
+    /// How often the active cores have changed since the start.
+    core_changes: u64,
     /// The online split that made these shards.
     pub(crate) splits: base::machine::online_split::SplitHistory,
     pub now: Now,
@@ -147,13 +151,14 @@ impl Context {
         seed: u64,
         host: Box<dyn Host>,
     ) -> Context {
-        Context {
+        let mut context = Context {
             id,
             node,
             settings: config.engine_settings().with_blocking(engine::tier::Blocking::Never),
-            homes: (0..shard_count)
-                .map(|shard| home_of(shard, shard_count, config.cores))
-                .collect(),
+            homes: Vec::new(),
+            local_shards: 0..0,
+            active_cores: config.active_cores_at_start(),
+            core_changes: 0,
             splits: host.acquaintances().split_history(),
             now: Now::default(),
             rng: Rng::new(seed),
@@ -186,7 +191,45 @@ impl Context {
             has_blocking_clients: false,
             is_ordering_disabled: false,
             config,
-        }
+        };
+        context.set_shard_count(shard_count);
+        context
+    }
+
+    pub(crate) fn set_shard_count(&mut self, count: usize) {
+        self.homes = (0..count).map(|shard| self.active_cores.owner_of(shard, count)).collect();
+        self.local_shards = self.active_cores.shards_of(self.id, count);
+    }
+
+    pub(crate) fn set_active_cores(&mut self, cores: ActiveCores) {
+        self.active_cores = cores;
+        self.core_changes += 1;
+        self.set_shard_count(self.shard_count());
+    }
+
+    pub(crate) fn active_cores(&self) -> ActiveCores {
+        self.active_cores
+    }
+
+    pub(crate) fn is_active_core(&self) -> bool {
+        self.active_cores.contains(self.id)
+    }
+
+    /// Scales a limit that applies to each core by the number of cores whose work this one does.
+    pub(crate) fn for_group(&self, limit: u64) -> u64 {
+        let (cores, group) = (self.active_cores, self.active_cores.group_of(self.id));
+        let size = cores.core_of_group(group + 1) - cores.core_of_group(group);
+        limit.saturating_mul(if self.is_active_core() { size.into() } else { 1 })
+    }
+
+    pub(crate) fn core_changes(&self) -> u64 {
+        self.core_changes
+    }
+
+    /// Whether no command of this core's clients needs another core.
+    #[inline]
+    pub(crate) fn owns_all_shards(&self) -> bool {
+        self.local_shards.len() == self.homes.len()
     }
 
     /// Whether the log copies an entry of this length incrementally.
@@ -384,7 +427,7 @@ impl Context {
     }
 
     pub(crate) fn local_shards(&self) -> std::ops::Range<u16> {
-        shards_of(self.id, self.shard_count(), self.config.cores)
+        self.local_shards.clone()
     }
 
     /// The owning core, by shard.

@@ -2,32 +2,27 @@
 //! (ADR 112). Most arrive after their replies and are never needed, so they are sent in batches.
 
 use base::limits::OUTCOME_BATCH_BYTES;
-use replication::ids::Incarnation;
 
 use crate::connection::tunnel::outcome::{first_id, sender_of, tag_of};
 
 #[derive(Default)]
 pub(crate) struct AppliedOutcomes {
     /// Distinguishes this run of the node from its earlier runs.
-    pub incarnation: u64,
+    pub start: u64,
     /// One batch for each core that forwards commands. A `u32` length precedes each outcome.
     by_core: Vec<Vec<u8>>,
     pub has_full_batch: bool,
 }
 
 impl AppliedOutcomes {
-    pub(crate) fn new(Incarnation(incarnation): Incarnation, core_count: usize) -> AppliedOutcomes {
-        AppliedOutcomes {
-            incarnation,
-            by_core: vec![Vec::new(); core_count],
-            has_full_batch: false,
-        }
+    pub(crate) fn new(start: u64, core_count: usize) -> AppliedOutcomes {
+        AppliedOutcomes { start, by_core: vec![Vec::new(); core_count], has_full_batch: false }
     }
 
     #[inline]
     pub(crate) fn collect(&mut self, node: u64, outcome: &[u8]) {
         let id = outcome.first_chunk().map(|id| u64::from_le_bytes(*id));
-        let sender = sender_of(first_id(node, self.incarnation, 0));
+        let sender = sender_of(first_id(node, self.start, 0));
         if let Some(id) = id.filter(|id| sender_of(*id) == sender) {
             let core = (tag_of(id) % self.by_core.len() as u32) as usize;
             let batch = &mut self.by_core[core];

@@ -8,13 +8,14 @@
 //! - [`storage`]: entries, checkpoints, expiry.
 //! - [`system`]: users and libraries. `settings`: CONFIG SET, and cluster settings.
 //! - `spread`: a leader for each shard. `notices`: notifies clients that such a leader has moved.
-//! - `split`: more shards, while the node serves.
+//! - `split`: more shards, while the node serves. `reassignment`: more or fewer active cores.
 //! - `growth`: a standalone server becomes a cluster node. [`view`]: inspection for simulators.
 
 pub(crate) mod growth;
 mod light;
 pub(crate) mod loading;
 mod notices;
+mod reassignment;
 pub(crate) mod settings;
 mod split;
 pub(crate) mod spread;
@@ -95,6 +96,7 @@ pub struct Core {
     /// Requests to all cores that await responses.
     pub(crate) fan_outs: FanOuts,
     pub(crate) deposition: Option<Box<Deposition>>,
+    reassignment: reassignment::Reassignment,
 }
 
 /// What a core starts with, after recovery.
@@ -172,6 +174,7 @@ impl Core {
             standby,
             fan_outs: FanOuts::default(),
             deposition: None,
+            reassignment: Default::default(),
         }
         .initialize(start.system)
     }
@@ -190,6 +193,11 @@ impl Core {
     pub fn order_growth(&mut self, request: &GrowthOrder) {
         let requester = Requester { core: self.context.id, ticket: self.context.next_ticket() };
         self.replication.growth.start_growth(&mut self.context, request, requester);
+    }
+
+    /// At core 0: tries to change the number of active cores, whatever the load. For simulations.
+    pub fn order_active_cores(&mut self, count: usize) {
+        reassignment::request(self, count);
     }
 
     /// Asks for commit notices from the start. For simulations.

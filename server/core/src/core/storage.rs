@@ -189,7 +189,8 @@ impl Core {
             && self.checkpoints.may_summarize()
             && !self.replication.blocks_checkpoints()
         {
-            let groups = self.replication.replicas.iter().map(|(shard, it)| (shard, &it.group));
+            let groups = self.replication.replicas.iter();
+            let groups = groups.map(|(shard, it)| (shard, &it.group, it.first_in_log));
             self.checkpoints.summarize(&mut self.context, log, groups);
         }
         while let Some((requester, failed)) = self.checkpoints.take_answered() {

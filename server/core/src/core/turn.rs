@@ -12,14 +12,15 @@ use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
 use replication::link::channel::Channel;
 
-use super::{Core, light, split, spread, system};
+use super::{Core, light, reassignment, split, spread, system};
 use crate::admin::client::continue_listing;
 use crate::admin::login::log_in_by_certificate;
 use crate::admin::migrate::on_exchange_done;
 use crate::admin::tokens::expired_logins;
-use crate::admin::transaction::on_unwatch;
+use crate::admin::transaction::unwatch_keys;
 use crate::backup::{archive, standby};
 use crate::completion::LogDone;
+use crate::context::outcomes::AppliedOutcomes;
 use crate::mesh::events::EventKind;
 use crate::mesh::message::{GroupMessages, Message};
 use crate::mesh::routing::fan_out::{CoreResponse, Requester};
@@ -104,6 +105,11 @@ impl Machine for Core {
     fn on_input(&mut self, input: Input<'_, Message, LogDone>) {
         self.replication.on_input(&self.context);
         self.close_expired_logins();
+        let input = match self.replication.reassignment.is_frozen {
+            true => reassignment::filter_input(self, input),
+            false => Some(input),
+        };
+        let Some(input) = input else { return };
         match input {
             Input::Accepted { conn, port: Port::Client, peer, local } => {
                 self.clients.on_accepted(&mut self.context, conn, peer, local);
@@ -154,6 +160,7 @@ impl Machine for Core {
             }
             Input::Mesh { message, .. } => self.on_message(message),
             Input::Log(done) => self.on_background_done(done),
+            Input::Load { percent } => reassignment::on_load(self, percent),
             Input::Shutdown => crate::backup::final_cut::on_shutdown_request(self, false),
         }
         self.run_ready();
@@ -164,17 +171,12 @@ impl Machine for Core {
             outputs.push(Output::Fail(message.clone()));
             return None;
         }
-        self.run_stage();
-        self.commit_stage();
-        if self.replication.split.wake_ns.is_some() {
-            split::drive(self);
+        if !self.replication.reassignment.is_frozen {
+            self.run_stages();
         }
-        self.storage_stage();
-        if !self.waiting.claims.is_empty() {
-            self.grant_claims(None);
+        if self.reassignment.is_due(self.context.now.mono_ns) {
+            reassignment::drive(self);
         }
-        self.send_stage();
-        self.shutdown_stage();
         match outputs.is_empty() {
             true => std::mem::swap(outputs, &mut self.context.outputs),
             false => outputs.append(&mut self.context.outputs),
@@ -257,8 +259,8 @@ impl Core {
 
     /// Prepares the first turn.
     pub(super) fn initialize(mut self, records: Records) -> Core {
-        let (incarnation, cores) = (self.checkpoints.incarnation, self.context.config.cores);
-        self.context.outcomes = crate::context::outcomes::AppliedOutcomes::new(incarnation, cores);
+        let start = self.context.host.acquaintances().start().count.into();
+        self.context.outcomes = AppliedOutcomes::new(start, self.context.config.cores);
         self.context.system.released = records;
         self.scripts.follow(&self.context);
         system::initialize(&mut self);
@@ -289,6 +291,21 @@ impl Core {
                 self.close_connection(conn);
             }
         }
+    }
+
+    #[inline(always)]
+    fn run_stages(&mut self) {
+        self.run_stage();
+        self.commit_stage();
+        if self.replication.split.wake_ns.is_some() {
+            split::drive(self);
+        }
+        self.storage_stage();
+        if !self.waiting.claims.is_empty() {
+            self.grant_claims(None);
+        }
+        self.send_stage();
+        self.shutdown_stage();
     }
 
     /// Runs commands delayed by backpressure or the turn's budget, and some housekeeping.
@@ -420,6 +437,7 @@ impl Core {
         match message {
             Message::Parcel(messages) => messages.into_iter().for_each(|it| self.on_message(it)),
             Message::Split(message) => split::on_step(self, *message),
+            Message::Reassignment(message) => reassignment::on_message(self, *message),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => self.on_answers(answers),
             Message::OrderCheck(check) => self.on_order_check(check),
@@ -459,10 +477,11 @@ impl Core {
             Message::Reports(reports) => replication.on_commit_reports(context, store, &reports),
             Message::Released { trip } => self.trips.on_released(context, clients, trip),
             Message::Lend(loan) => self.on_lent_to_waiter(*loan),
+            // The shards of these two may have passed to another core meanwhile.
             Message::Forget { db, keys, waiter } => {
-                waiting.unregister_waiter(store, db, &keys, waiter)
+                waiting.forget(context, store, db, keys, waiter)
             }
-            Message::Unwatch(keys) => on_unwatch(store, waiting, keys),
+            Message::Unwatch(keys) => unwatch_keys(context, store, waiting, keys.into_iter()),
             Message::SlowCommand { conn, slow } => {
                 clients.on_remote_slow_command(context, conn, *slow)
             }
@@ -497,7 +516,7 @@ impl Core {
             Message::LogPinned { from, shard, covered } => {
                 self.checkpoints.on_log_pinned(&mut self.context, from, shard, covered)
             }
-            Message::LogCovered(shard, index) => self.checkpoints.on_log_covered(shard, index),
+            Message::LogCovered(shard, index) => checkpoints.on_log_covered(context, shard, index),
             Message::EntryRequested(shard) => {
                 if self.replication.replicas.get(shard).is_some() {
                     self.checkpoints.request_advance(shard);
@@ -513,6 +532,7 @@ impl Core {
             Message::ForLink(request) => self.scatters.enqueue_link(*request),
             Message::Linked(request, index) => self.on_linked(*request, index),
             Message::ValueLoaded(read) => cold::reads::install(self, *read),
+            Message::ValueTaskDone(task) => self.cold.on_task_returned(*task),
             Message::ColdValues { from, body } => cold::peers::on_message(self, from, &body),
         }
     }

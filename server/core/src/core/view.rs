@@ -77,6 +77,26 @@ impl<'a> Inspection<'a> {
         self.0.replication.handover.is_splitting()
     }
 
+    /// At core 0: whether a change of the active cores is under way.
+    pub fn is_changing_cores(&self) -> bool {
+        self.0.replication.reassignment.is_directing
+    }
+
+    /// Whether shards that this core owns are on their way from their former owners.
+    pub fn awaits_new_shards(&self) -> bool {
+        self.0.reassignment.awaits_shards()
+    }
+
+    /// How often the active cores have changed since the start.
+    pub fn core_changes(&self) -> u64 {
+        self.0.context.core_changes()
+    }
+
+    /// The core that owns a shard, as this core knows it.
+    pub fn owner_of(&self, shard: u16) -> Option<u16> {
+        self.0.context.shard_owners().get(usize::from(shard)).copied()
+    }
+
     /// The nodes of the cluster, as this core knows them.
     pub fn roster(self) -> &'a Roster {
         self.0.replication.roster()

@@ -11,6 +11,9 @@ use crate::store::custody::Holder;
 impl Core {
     /// The next timer deadline, or now if work is left.
     pub(crate) fn next_wake_ns(&self) -> Option<u64> {
+        if self.replication.reassignment.is_frozen {
+            return super::reassignment::frozen_wake_ns(self);
+        }
         if self.pending_work().is_some() {
             return Some(self.context.now.mono_ns);
         }
@@ -122,6 +125,7 @@ impl Core {
             .min(self.cold.wake_ns.unwrap_or(u64::MAX))
             .min(self.replication.split.wake_ns.unwrap_or(u64::MAX))
             .min(self.read_points.exchange.wake_ns.unwrap_or(u64::MAX))
+            .min(self.reassignment.wake_ns().unwrap_or(u64::MAX))
             .min(self.searches.wake_ns())
             .min(self.scatters.wake_ns())
     }

@@ -44,7 +44,8 @@ impl Core {
         if self.replication.leadership.is_single_leader() && !connection.is_tunnelled() {
             connection.keep_for_deposition(bytes, self.context.now.mono_ns);
         }
-        if connection.replies.affinity.has_reached(self.context.config.client_move_threshold) {
+        let threshold = self.context.config.client_move_threshold;
+        if connection.replies.affinity.is_due(threshold, connection.commands_total) {
             crate::routes::client_move::offer(self, &mut connection);
         }
         let has_no_backlog = connection.query.is_empty() && !self.context.budget.crowded;
@@ -251,7 +252,7 @@ impl Core {
                 last_shard_start = 1;
                 connection.replies.order.has_writes_ahead = self.orders_writes();
             } else if ahead.count() > 1
-                && self.context.config.cores > 1
+                && !self.context.owns_all_shards()
                 && connection.scope.is_none()
                 && self.orders_commands()
             {
@@ -536,7 +537,12 @@ impl Core {
     /// `maxmemory-clients`: disconnects the largest clients until the others fit.
     pub(crate) fn evict_clients(&mut self) {
         let (config, connections) = (&self.context.config, &self.clients.connections);
-        let share = config.maxmemory_clients.share_bytes(config.maxmemory_bytes, config.cores);
+        // While some cores are inactive, the others have more than their share of the clients.
+        let served = (connections.served(), connections.served_by_node());
+        let is_crowded = self.context.active_cores().count() < config.cores
+            && served.0 * config.cores > served.1;
+        let part = if is_crowded { (served.0, served.1.max(served.0)) } else { (1, config.cores) };
+        let share = config.maxmemory_clients.share_bytes(config.maxmemory_bytes, part);
         if let Some(share_bytes) = share.filter(|bytes| connections.bytes() > *bytes) {
             self.evict_largest_clients(share_bytes, "maxmemory-clients reached");
         }

@@ -35,7 +35,7 @@ use crate::admin::slowlog::log_command;
 use crate::admin::transaction::{multi, watch};
 use crate::admin::wait::{parse_wait_args, wait_in_transaction};
 use crate::connection::session::SessionChange;
-use crate::connection::waiting::{AckCounts, NodeWait, Waiting};
+use crate::connection::waiting::{AckCounts, NodeWait, WaitArgs, Waiting};
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::core::loading::loading_command;
@@ -185,7 +185,7 @@ impl Core {
         if in_exec {
             return self.wait_in_exec(connection, args);
         }
-        let Core { context, store, replication, waiting, .. } = self;
+        let Core { context, store, waiting, .. } = self;
         let wait_args = match parse_wait_args(context, store, args) {
             Ok(wait_args) => wait_args,
             Err(error) => return connection.reply(|reply| reply.error(error)),
@@ -197,14 +197,38 @@ impl Core {
             // The client has disconnected, so do not start a wait that may never end.
             return connection.closing = true;
         }
+        let deadline_ns = context.deadline_after(wait_args.timeout_ms);
+        self.begin_node_wait(connection, OwnedArgs::copy_of(args), wait_args, deadline_ns);
+    }
+
+    /// Asks the new owners of the shards on behalf of the clients in WAIT and WAITAOF.
+    pub(crate) fn renew_node_waits(&mut self) {
+        let waiting =
+            self.clients.connections.iter().filter(|it| matches!(it.waiting, Waiting::Nodes(_)));
+        for conn in Vec::from_iter(waiting.map(|connection| connection.id)) {
+            let Some(mut connection) = self.clients.connections.take(conn) else { continue };
+            if let Waiting::Nodes(wait) = self.waiting.leave(&mut connection) {
+                self.begin_node_wait(&mut connection, wait.command, wait.args, wait.deadline_ns);
+            }
+            self.clients.connections.put_back(connection);
+        }
+    }
+
+    fn begin_node_wait(
+        &mut self,
+        connection: &mut Connection,
+        command: OwnedArgs,
+        args: WaitArgs,
+        deadline_ns: Option<u64>,
+    ) {
+        let Core { context, store, replication, waiting, .. } = self;
         let ticket = context.next_ticket();
         let cores = context.cores_with_shards();
-        let deadline_ns = context.deadline_after(wait_args.timeout_ms);
         let reason = Waiting::Nodes(NodeWait {
-            command: OwnedArgs::copy_of(args),
+            command,
             ticket,
             deadline_ns,
-            args: wait_args,
+            args,
             cores: cores.len(),
             acks: AckCounts::default(),
         });

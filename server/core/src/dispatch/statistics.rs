@@ -58,6 +58,7 @@ impl Core {
         counters.set(Counter::LinkOverflows, links.dropped_full);
         self.checkpoints.report_timing(&mut counters, context.now.mono_ns);
         Snapshot {
+            core_changes: context.core_changes(),
             counters,
             errors: context.errors.clone(),
             per_second: context.measures.rates.per_second(context.now.mono_ns, &context.counters),

@@ -275,6 +275,11 @@ impl MemoryAccount {
         }
     }
 
+    /// Lets the peak follow a shard that has come or gone, so that the sum of all cores stays.
+    pub(super) fn move_peak(&mut self, earlier_used_bytes: u64) {
+        self.peak_bytes = (self.peak_bytes + self.used_bytes()).saturating_sub(earlier_used_bytes);
+    }
+
     /// The highest `used_bytes`, sampled at the end of turns.
     pub fn peak_bytes(&self) -> u64 {
         self.peak_bytes

@@ -37,6 +37,8 @@ pub(crate) struct Defragmenter {
     peak_bytes: u64,
     /// Calls of [`Heap::trim`] in the current check.
     trims: u64,
+    /// The size of the shards that have left, less the pages that this thread has given up since.
+    departed_bytes: u64,
     pass: Option<Pass>,
     history: PassHistory,
     totals: DefragStats,
@@ -95,6 +97,13 @@ impl Defragmenter {
         self.pass.iter_mut().for_each(|pass| pass.shards.clear());
     }
 
+    /// Gives up as many pages as a departed shard has. Only a page's owner reuses what is freed in
+    /// it, so overwriting the shard's keys would otherwise double their memory.
+    pub(super) fn give_up(&mut self, bytes: u64) {
+        self.departed_bytes += bytes;
+        self.due_ns = 0;
+    }
+
     /// Called in every turn.
     #[inline]
     pub(crate) fn is_due(&mut self, now_ns: u64) -> bool {
@@ -111,6 +120,14 @@ impl Defragmenter {
     pub(crate) fn drive(&mut self, context: &mut Context, store: &mut Store, core_bytes: u64) {
         let Some(heap) = context.host.heap() else { return self.due_ns = u64::MAX };
         heap.note_used(context.id, core_bytes);
+        if self.departed_bytes >= SIGNIFICANT_BYTES_MIN {
+            self.departed_bytes = match heap.give_up_pages() {
+                0 => 0,
+                bytes => self.departed_bytes.saturating_sub(bytes),
+            };
+            return self.due_ns = context.now.mono_ns + SLICE_NS;
+        }
+        self.departed_bytes = 0;
         self.peak_bytes = self.peak_bytes.max(core_bytes);
         if self.peak_bytes - core_bytes >= SIGNIFICANT_BYTES_MIN {
             // Other cores computed waste from this core's old, higher usage, and may have missed

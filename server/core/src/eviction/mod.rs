@@ -12,6 +12,7 @@ use account::MemoryAccount;
 use base::limits::{
     EVICTED_PER_COMMAND, EVICTED_PER_TURN_MAX, EVICTION_DEBT_BYTES_MIN, FREED_PER_COMMAND_MAX,
 };
+use engine::keyspace::Shard;
 use engine::keyspace::eviction::Evictor;
 use engine::tier::Mode;
 
@@ -58,6 +59,36 @@ impl Memory {
         self.account.set_shard_count(shard_count);
         self.evictor.reset();
         self.defrag.end_pass();
+    }
+
+    /// Call for a shard that has passed to another core.
+    pub(crate) fn remove_shard(&mut self, shard: &Shard) {
+        let before = self.account.used_bytes();
+        self.account.note_shard(shard.id().into(), 0, 0);
+        self.account.note_movable(shard.id().into(), 0);
+        self.account.move_peak(before);
+        self.defrag.give_up(shard.memory_bytes() as u64);
+    }
+
+    pub(crate) fn add_shard(&mut self, context: &Context, store: &Store, shard: u16) {
+        let before = self.account.used_bytes();
+        self.update_shard_usage(context, store, shard);
+        self.account.move_peak(before);
+    }
+
+    /// Tells the other cores what this one has now, before any of them admits a write.
+    pub(crate) fn on_cores_changed(
+        &mut self,
+        context: &mut Context,
+        store: &Store,
+        client_bytes: usize,
+    ) {
+        self.evictor.reset();
+        self.defrag.end_pass();
+        self.update_all_usage(context, store, client_bytes);
+        self.account.note_can_evict(evictable_shards(context, store).next().is_some());
+        self.account.record_rank(self.evictor.rank(), |_| true);
+        self.report_memory(context);
     }
 
     pub fn new(account: MemoryAccount) -> Memory {
@@ -257,7 +288,7 @@ impl Memory {
         self.eviction_budget = 0;
         let can_evict = evictable_shards(context, store).next().is_some();
         self.account.note_can_evict(can_evict);
-        if can_evict && context.config.cores > 1 {
+        if can_evict && context.active_cores().count() > 1 {
             self.publish_rank(context, store);
         }
         let debt_max = (self.account.limit_bytes() / 64).max(EVICTION_DEBT_BYTES_MIN);

@@ -23,6 +23,18 @@ impl Core {
             && pubsub.has_delivered_all()
     }
 
+    /// Whether the core has drained, and no other work in memory refers to one of its shards.
+    pub(crate) fn has_no_shard_work(&self) -> bool {
+        let Core { replication, clients, read_points, searches, .. } = self;
+        self.is_drained()
+            && !replication.catch_up.is_receiving()
+            && !replication.replicas.has_large_entries()
+            && !read_points.is_limited
+            && searches.pending.is_empty()
+            && searches.tasks.is_empty()
+            && clients.migrations.by_client.is_empty()
+    }
+
     /// Pauses writes for the archive's final cut until `until_ns`. A later call replaces that time.
     pub(crate) fn hold_for_final_cut(&mut self, until_ns: u64) {
         let barrier = &mut self.replication.handover.barrier;

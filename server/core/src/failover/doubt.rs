@@ -130,7 +130,7 @@ impl Tunnels {
             }
         };
         self.client_by_tag.insert(tag, client);
-        let id = first_id(node, context.outcomes.incarnation, tag);
+        let id = first_id(node, context.outcomes.start, tag);
         let term = context.first_shard_term;
         tunnel.ledger = Some(Ledger::new(id, tunnel.queue.answered_count(), term));
         let numbers = [id, term.0].map(|number| number.to_string());

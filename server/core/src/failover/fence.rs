@@ -40,6 +40,15 @@ impl Core {
         self.tell_all_cores(OutcomeMessage::Term(term));
     }
 
+    /// Begins an unfinished fence anew, since a core that has reached it may get other shards.
+    pub(crate) fn restart_fence(&mut self) {
+        let fence = &mut self.tunnels.fence;
+        fence.awaited = None;
+        if std::mem::take(&mut fence.pending_cores) > 0 {
+            fence.query = Some((QUERY_FLAG | self.context.now.mono_ns, 0));
+        }
+    }
+
     /// Runs in every turn of a cluster node, after entries have been applied.
     #[inline]
     pub(crate) fn drive_fence(&mut self) {

@@ -22,6 +22,7 @@ use super::lead::{
 };
 use super::members::{CoreMembers, PlanProgress};
 use super::notifications::TrackingMessage;
+use super::reassignment::ReassignmentMessage;
 use super::scripts::ScriptMessage;
 use super::split::SplitMessage;
 use super::spread::SpreadMessage;
@@ -189,15 +190,16 @@ pub enum Message {
     Spread(Box<SpreadMessage>),
     ReadPoint(Box<ReadPointMessage>),
     Split(Box<SplitMessage>),
+    Reassignment(Box<ReassignmentMessage>),
     Backfill(Box<BackfillMessage>),
     Subscribers(LeaderEpoch, Box<SubscriberStep>),
-    /// The sender's log has entries of the receiver's shard after `covered`, from an earlier start.
+    /// The sender's log has entries of the receiver's shard after `covered`, from an earlier incarnation.
     LogPinned {
         from: u16,
         shard: ShardId,
         covered: Index,
     },
-    /// The answer to `LogPinned`: the shard's checkpoints cover its entries up to this index.
+    /// The shard's checkpoints cover its entries up to this index.
     LogCovered(ShardId, Index),
     /// A follower needs a further index of the shard for a checkpoint.
     EntryRequested(u16),
@@ -214,6 +216,8 @@ pub enum Message {
     Linked(Box<LinkRequest>, Index),
     /// Another core has read a cold value for its client.
     ValueLoaded(Box<Read>),
+    /// To a shard's new owner: work on its value files that the former owner has begun.
+    ValueTaskDone(Box<engine::tier::Task>),
     /// A message about cold values from another node.
     ColdValues {
         from: NodeId,
@@ -232,6 +236,10 @@ impl Message {
                 shards.iter().map(|shard| shard.id()).collect()
             }
             Message::Lend(loan) => vec![loan.shard.id()],
+            Message::Reassignment(message) => match &**message {
+                ReassignmentMessage::Shards(all) => all.iter().map(|it| it.shard.id()).collect(),
+                _ => Vec::new(),
+            },
             Message::Split(message) => match &**message {
                 SplitMessage::Children { shards, .. } => shards.iter().map(|it| it.id()).collect(),
                 _ => Vec::new(),

@@ -18,6 +18,7 @@ pub mod members;
 pub mod message;
 pub mod notifications;
 pub(crate) mod outbox;
+pub(crate) mod reassignment;
 pub(crate) mod routing;
 pub mod scripts;
 pub(crate) mod split;

@@ -54,6 +54,8 @@ counters! {
         "connections_rejected_total" "Clients beyond maxclients",
     ClientsEvicted: Sum "stats" "evicted_clients"
         "clients_evicted_total" "Clients closed for lack of memory",
+    CoreChanges: Sum "stats" "quoring_core_changes"
+        "core_changes_total" "Changes of the number of active cores",
     ClientsMoved: Sum "stats" "quoring_moved_clients",
     QueryLimitsHit: Sum "stats" "client_query_buffer_limit_disconnections",
     OutputLimitsHit: Sum "stats" "client_output_buffer_limit_disconnections",

@@ -21,6 +21,8 @@ use super::turns::TurnTimes;
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     pub counters: Counters,
+    /// How often the active cores had changed. Snapshots that differ in this count shards twice.
+    pub core_changes: u64,
     pub errors: ErrorCounts,
     pub per_second: PerSecond,
     pub shards: ShardStats,

@@ -29,12 +29,21 @@ impl TrackingTables {
         tables.fold((0, 0), |(keys, items), table| (keys + table.key_count(), items + table.items))
     }
 
+    /// Takes the table of a shard that passes to another core.
+    pub(crate) fn take(&mut self, shard: u16) -> Option<TrackingTable> {
+        self.by_shard.remove(&shard)
+    }
+
+    pub(crate) fn put(&mut self, shard: u16, table: TrackingTable) {
+        self.by_shard.insert(shard, table);
+    }
+
     pub(super) fn discard_all(&mut self) {
         self.discarded.extend(std::mem::take(&mut self.by_shard).into_values());
     }
 }
 
-pub(super) struct TrackingTable {
+pub(crate) struct TrackingTable {
     table: Table<TrackedKey>,
     /// Pairs of a key and a reader.
     pub items: usize,
@@ -98,7 +107,7 @@ impl TrackingTable {
         Some(*readers)
     }
 
-    pub(crate) fn remove_random(&mut self, random: u64) -> Option<Readers> {
+    pub(super) fn remove_random(&mut self, random: u64) -> Option<Readers> {
         let key = Name::clone(&self.table.random(random)?.0.key);
         self.remove(&key)
     }

@@ -17,7 +17,7 @@ impl Replication {
     pub(crate) fn must_apply_freely(&mut self, context: &Context) -> bool {
         std::mem::take(&mut self.replicas.was_offered_checkpoint)
             || self.catch_up.is_receiving()
-            || self.handover.is_splitting()
+            || self.handover.is_rearranging()
             || !self.leadership.needs_read_alignment()
             || self.replicas.local(context).any(|(_, replica)| {
                 replica.state != ReplicaState::Following

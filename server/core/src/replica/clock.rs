@@ -52,6 +52,14 @@ impl Clock {
         self.ticks.saturating_sub(applied_tick) as usize
     }
 
+    /// Takes over a group that another core has ticked so far. The next tick is a whole period away:
+    /// if a follower's timeout ran fast, it could vote during its leader's lease.
+    pub(super) fn add_shard(&mut self, shard: usize, now_ns: u64) {
+        (self.last_tick_ns, self.ticks_until_wake) = (now_ns, 1);
+        self.applied_tick[shard] = self.ticks;
+        self.set_due(shard, 0);
+    }
+
     /// Schedules a shard's group for the tick after `idle_ticks`.
     pub(crate) fn set_due(&mut self, shard: usize, idle_ticks: u64) {
         self.due_tick[shard] = self.ticks + 1 + idle_ticks;

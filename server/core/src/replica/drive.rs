@@ -228,6 +228,9 @@ impl Replication {
         message: Received<'_>,
     ) {
         match context.shard_owners().get(usize::from(message.shard.0)) {
+            _ if self.reassignment.is_frozen => {
+                self.reassignment.hold(from, message.shard, message.payload)
+            }
             Some(owner) if *owner != context.id => {
                 // Raft retransmits, so drop the message to keep the cross-core queue bounded.
                 if context.backpressure.is_mesh_full() {
@@ -251,7 +254,7 @@ impl Replication {
     ) {
         for (from, shard, payload) in messages.iter() {
             let message = Received { shard, payload, block: None };
-            self.on_group_message(context, store, checkpoints, from, message);
+            self.route_group_message(context, store, checkpoints, from, message);
         }
     }
 

@@ -63,6 +63,12 @@ impl DurabilityWatches {
         }
     }
 
+    /// Cancels all watches, since they refer to shards that this core may lose.
+    pub(super) fn forget_all(&mut self) {
+        self.by_requester.clear();
+        self.watches.clear();
+    }
+
     /// Takes the followers' match indexes and the local log position. Returns the answers to send.
     fn advance(
         &mut self,

@@ -12,6 +12,7 @@
 //! - [`release`]: making committed entries visible. [`durability`]: the nodes that store them.
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
 //! - [`health`]: whether the nodes can vote and lead. `split`: more shards.
+//! - `reassignment`: replicas that pass to another core.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
 //! - `user_lines`: edits of the configured users. `upgrade`: clusters of earlier releases.
@@ -36,6 +37,7 @@ pub mod lead;
 pub mod leadership;
 pub mod members;
 mod peer_messages;
+pub(crate) mod reassignment;
 pub mod release;
 pub mod replicas;
 mod retention;
@@ -88,6 +90,7 @@ pub struct Replication {
     /// The state for running with a leader per shard.
     pub spread: Spread,
     pub(crate) split: split::state::SplitState,
+    pub(crate) reassignment: reassignment::ReassignmentState,
     audience: Audience,
 }
 
@@ -112,6 +115,7 @@ impl Replication {
             floors: FloorQueries::default(),
             growth: Growth::default(),
             split: Default::default(),
+            reassignment: Default::default(),
             audience: Audience::default(),
             spread: Spread::new(shard_count),
         }
@@ -151,7 +155,9 @@ impl Replication {
 
     /// Whether this core must neither begin nor remove a checkpoint now.
     pub(crate) fn blocks_checkpoints(&self) -> bool {
-        self.catch_up.is_receiving() || self.handover.is_splitting()
+        self.catch_up.is_receiving()
+            || self.handover.is_splitting()
+            || self.reassignment.order.is_some()
     }
 
     /// Whether each shard has its own leader.

@@ -90,6 +90,7 @@ impl Replicas {
                 state: ReplicaState::Following,
                 unsynced_writes: VecDeque::new(),
                 applied,
+                first_in_log: replication::ids::Index(0),
                 applied_ns: 0,
                 loaded_through: replication::ids::Index(0),
                 pending: VecDeque::new(),
@@ -180,6 +181,25 @@ impl Replicas {
     pub(crate) fn put(&mut self, shard: u16, replica: Box<Replica>) {
         self.by_shard[usize::from(shard)] = Some(replica);
         self.schedule(shard);
+    }
+
+    /// Takes a replica out for good, since its shard passes to another core.
+    pub(super) fn remove(&mut self, shard: u16) -> Option<Box<Replica>> {
+        let replica = self.take(shard)?;
+        for bits in [&mut self.scheduled, &mut self.awake, &mut self.writing] {
+            bits.set(shard, false);
+        }
+        self.executing[usize::from(shard)] = false;
+        self.commit_notices.set_unsent(shard, false, 0);
+        Some(replica)
+    }
+
+    /// Adds the replica of a shard that another core had.
+    pub(super) fn insert(&mut self, shard: u16, replica: Box<Replica>, now_ns: u64) {
+        self.clock.add_shard(shard.into(), now_ns);
+        self.executing[usize::from(shard)] = replica.is_executing();
+        self.writing.set(shard, !replica.unsynced_writes.is_empty());
+        self.put(shard, replica);
     }
 
     /// As [`Replicas::take`], to drive its group.

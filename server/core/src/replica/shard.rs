@@ -24,6 +24,8 @@ pub struct Replica {
     /// The last released entry that is reflected in memory.
     pub(crate) applied: Index,
     pub(crate) limit: ApplyLimit,
+    /// Earlier entries may be in the log of a core that had the replica before.
+    pub(crate) first_in_log: Index,
     /// Start time of the last turn that applied an entry.
     pub(crate) applied_ns: u64,
     /// The last pending entry whose cold values have been requested.

@@ -66,7 +66,8 @@ impl Core {
         let mut ahead = std::mem::take(&mut self.clients.ahead);
         let concurrent = (unrouted.len() + self.waiting.for_trip.len()).saturating_sub(1)
             + self.delegations.sent;
-        let is_contended = concurrent * self.context.config.cores >= CONCURRENT_CLIENTS_MIN
+        let is_contended = concurrent * self.context.active_cores().count()
+            >= CONCURRENT_CLIENTS_MIN
             || !unrouted.is_empty() && takes_rare_path(Point::NodeCrowded);
         if is_contended {
             self.delegations.pools_until_ns = self.context.now.mono_ns + POOLING_NS;
@@ -133,12 +134,12 @@ fn choose_route(
         // A lone pipeline would wait for another core after each operation. A trip serves all of
         // it.
         false => (planned < COMMANDS_AHEAD_MAX).then_some(TRIP_SHARERS_MIN),
-        true if is_short => {
-            Some(ROUND_SHARERS_MIN.max(core.context.config.cores.min(COMMANDS_AHEAD_MAX / 2)))
-        }
+        true if is_short => Some(
+            ROUND_SHARERS_MIN.max(core.context.active_cores().count().min(COMMANDS_AHEAD_MAX / 2)),
+        ),
         // A pooled trip serves all cores, but only one operation of each client.
         true => (plan.is_none() && needed.len() > 1)
-            .then(|| core.context.config.cores.min(COMMANDS_AHEAD_MAX)),
+            .then(|| core.context.active_cores().count().min(COMMANDS_AHEAD_MAX)),
     };
     let shares_trip = has_inline_writes(core, connection)
         || sharers_min.is_some_and(|min_count| {
@@ -190,7 +191,7 @@ fn may_run_remotely(
     };
     is_plain
         && !needs_user(connection, spec)
-        && core.context.config.cores > 1
+        && !core.context.owns_all_shards()
         && connection.reply_mode == ReplyMode::On
         && connection.listening.tracks_all_commands_alike()
         && connection.scope.is_none()

@@ -328,6 +328,16 @@ impl Store {
         Loan(parents.0.into_iter().flat_map(|parent| parent.split(split.counts(), index)).collect())
     }
 
+    /// Takes out a shard that another core owns from now on.
+    pub(crate) fn give_away(&mut self, shard: u16) -> Box<Shard> {
+        self.shards.take(shard.into()).expect("an idle core holds all its shards")
+    }
+
+    /// Treats a shard that this core owns from now on as lent, until it arrives.
+    pub(crate) fn await_shard(&mut self, shard: u16) {
+        self.custody.is_lent[usize::from(shard)] = true;
+    }
+
     /// Adds a shard of this core that was recovered, reloaded or emptied.
     pub(crate) fn load_shard(&mut self, shard: Box<Shard>) {
         self.shards.put(shard);

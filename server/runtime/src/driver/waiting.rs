@@ -113,6 +113,7 @@ impl<M: Drives> Driver<M> {
     fn busy_poll(&mut self, limit_ns: u64) -> Result<bool, RuntimeError> {
         self.enter(Wait::No)?;
         let begin_ns = timer::monotonic_ns();
+        let mut checked_ns = begin_ns;
         loop {
             if self.ring.has_completions() || self.state.mesh.has_incoming() {
                 return Ok(true);
@@ -124,6 +125,7 @@ impl<M: Drives> Driver<M> {
                 }
             }
             let now_ns = timer::monotonic_ns();
+            self.load.on_polled(now_ns - std::mem::replace(&mut checked_ns, now_ns));
             if self.state.deadline_ns.is_some_and(|at| at <= now_ns) {
                 return Ok(true);
             }

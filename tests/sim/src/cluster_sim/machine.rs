@@ -490,7 +490,10 @@ impl Machine {
 
     /// The core that owns a shard.
     pub(crate) fn home_of(&self, shard: u16) -> u16 {
-        home_of(usize::from(shard), self.config.shards.unwrap_or(1), self.config.cores)
+        let node = self.node().filter(|node| node.core(0).see().config().follows_load());
+        node.and_then(|node| node.owner_of(shard)).unwrap_or_else(|| {
+            home_of(usize::from(shard), self.config.shards.unwrap_or(1), self.config.cores)
+        })
     }
 
     /// Allocates a connection ID in the lowest free slot.

@@ -353,7 +353,7 @@ impl World {
         let State::Up(node) = &host.state else { return Ok(()) };
         let core = node.core(host.home_of(shard));
         let Some(replica) = core.see().replica(shard) else {
-            if self.plan.grows && self.outcome.joined == 0 {
+            if self.plan.grows && self.outcome.joined == 0 || node.is_moving_shards() {
                 return Ok(());
             }
             return Err("a node of a cluster without a replica".into());

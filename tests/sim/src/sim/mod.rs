@@ -53,6 +53,7 @@ mod cold_replies;
 mod cold_values;
 #[cfg(test)]
 mod command_order;
+mod core_changes;
 #[cfg(test)]
 mod event_delivery;
 #[cfg(test)]

@@ -33,6 +33,7 @@ use server_core::mesh::message::Message;
 use self::completion::to_completion;
 use self::reply_ages::ReplyAges;
 use super::client_moves::MovedSockets;
+use super::core_changes::CoreChanges;
 use super::disk::Disk;
 use super::encryption::Keys;
 use super::holders::Holders;
@@ -73,6 +74,8 @@ pub enum QueuedInput {
     /// The handshake of a connection with another node is over.
     Secured(ConnId, Channel),
     Log(LogDone),
+    /// A sample of the core's load, in percent.
+    Load(u8),
     Shutdown,
     Failover,
     Role(archive::standby::role::Role),
@@ -149,6 +152,7 @@ pub struct Node {
     features: Selection,
     cores: Vec<SimCore>,
     keys: Option<Keys>,
+    core_changes: Option<CoreChanges>,
     holders: Holders,
     moved: MovedSockets,
     pub(crate) reply_ages: ReplyAges,
@@ -197,6 +201,24 @@ impl Node {
         counts.next().filter(|first| counts.all(|count| count == *first))
     }
 
+    /// Whether some cores know the new owners of the shards, and others do not.
+    fn is_switching_cores(&self) -> bool {
+        let changes = |it: &SimCore| it.core.see().core_changes();
+        self.cores.iter().any(|it| changes(it) != changes(&self.cores[0]))
+    }
+
+    /// Whether a replica may be in a message between two cores.
+    pub(crate) fn is_moving_shards(&self) -> bool {
+        self.is_switching_cores() || self.cores.iter().any(|it| it.core.see().awaits_new_shards())
+    }
+
+    /// The core that has a shard's replica, or else its owner. They differ while the shard moves.
+    pub(crate) fn owner_of(&self, shard: u16) -> Option<u16> {
+        let mut cores = 0..if self.core_changes.is_some() { self.cores() } else { 0 };
+        let with_replica = cores.find(|core| self.core(*core).see().replica(shard).is_some());
+        with_replica.or(self.core(0).see().owner_of(shard))
+    }
+
     fn start_with(
         config: &Config,
         features: Selection,
@@ -207,7 +229,7 @@ impl Node {
     ) -> Result<Node, Box<RefusedStart>> {
         let shared = Arc::default();
         match Node::recover(config, features, &mut disk, rng, world, &shared) {
-            Ok((sim_cores, keys)) => {
+            Ok((sim_cores, keys, core_changes)) => {
                 let mesh_waiting = 0;
                 let wall_ahead_ms = 0;
                 let hosts = Hosts::default();
@@ -215,6 +237,7 @@ impl Node {
                 sim_cores.iter().for_each(|it| holders.count_core(&it.core, 1));
                 Ok(Node {
                     features,
+                    core_changes,
                     holders,
                     moved: MovedSockets::default(),
                     reply_ages: ReplyAges::default(),
@@ -240,7 +263,7 @@ impl Node {
         rng: &mut Rng,
         (clock, peers, credential): (TurnClock, Known, Option<Credential>),
         shared: &Arc<SharedNode>,
-    ) -> Result<(Vec<SimCore>, Option<Keys>), String> {
+    ) -> Result<(Vec<SimCore>, Option<Keys>, Option<CoreChanges>), String> {
         let seeds = disk.hash_seeds.unwrap_or_else(|| std::array::from_fn(|_| rng.next_u64()));
         let hasher = Hasher64::new(seeds);
         let config = &crate::tiering::configure(config, features, disk, rng)?;
@@ -248,6 +271,7 @@ impl Node {
         let identity = identity_of(config).log(0);
         let seed = rng.next_u64();
         let mut config = config.clone();
+        let core_changes = CoreChanges::begin(&mut config, features, seed);
         // Manually stepped tests give every start the same generator.
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
@@ -282,7 +306,7 @@ impl Node {
         if features.is_unordered {
             cores.iter_mut().for_each(Core::disable_ordering);
         }
-        Ok((cores.into_iter().map(sim_core).collect(), keys))
+        Ok((cores.into_iter().map(sim_core).collect(), keys, core_changes))
     }
 
     pub fn core(&self, core: u16) -> &Core {
@@ -369,6 +393,9 @@ impl Node {
             self.reply_ages.on_input(&input, now_ns);
             deliver(&mut sim_core.core, input);
         }
+        if let Some(changes) = self.core_changes.as_mut().filter(|_| core == 0) {
+            changes.on_turn(&mut sim_core.core, now_ns);
+        }
         let mut outputs = Vec::new();
         let wake = sim_core.core.end_turn(&mut outputs);
         self.disk.values.state().forbids_io = false;
@@ -383,7 +410,7 @@ impl Node {
         }
         let mut effects: Vec<Effect> =
             outputs.into_iter().filter_map(|output| self.execute_output(core, output)).collect();
-        if is_running && self.shard_count().is_some() {
+        if is_running && self.shard_count().is_some() && !self.is_switching_cores() {
             self.holders.check();
         }
         if is_running && self.features.shares_connections() {
@@ -503,6 +530,7 @@ fn deliver(core: &mut Core, input: QueuedInput) {
         QueuedInput::Secured(conn, channel) => return core.on_secured(*conn, *channel),
         QueuedInput::SentPart(conn) => Input::SentPart { conn: *conn },
         QueuedInput::SendFailed(conn) => Input::SendFailed { conn: *conn, error: OsError(EPIPE) },
+        QueuedInput::Load(percent) => Input::Load { percent: *percent },
         QueuedInput::Shutdown => Input::Shutdown,
         QueuedInput::Event(action) => return core.record_event(action),
         QueuedInput::Grow(request) => return core.order_growth(request),

@@ -60,6 +60,9 @@ planted! {
     StrayKept 25 WRONG_DATA
     PooledUnfenced 244 WRONG_DATA
     ReferenceKept 0 WRONG_DATA
+    IncarnationShared 0 ""
+    MovedUnwritten 0 ""
+    ReadersLeftBehind 0 "a cache keeps old values"
     JournalIgnored 4 LOST_PIECES
     JournalUnchecked 60 LOST_PIECES
     JournaledOutOfOrder 10 LOST_PIECES
@@ -81,7 +84,7 @@ pub(crate) fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let clients =
         if matches!(fault, Fault::LongEntryDurableEarly | Fault::PooledUnfenced) { 40 } else { 6 };
     let streams = fault == Fault::LastIdUnresolved;
-    let caches = crate::planted::OF_CACHES.contains(&fault);
+    let caches = crate::planted::OF_CACHES.contains(&fault) || fault == Fault::ReadersLeftBehind;
     // These need short slices or a crowded node.
     let buggify = matches!(fault, Fault::ScriptWaitsHolding | Fault::PooledUnfenced);
     let encrypts = fault == Fault::SaltsRepeated;
@@ -89,7 +92,7 @@ pub(crate) fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     // Shared and ordered writes leave few moments in which a crash shows these.
     let crashing = Plan { clients: 24, crashes: 30, operations: 1_500, ..plan };
     let plan = match fault {
-        Fault::WitnessForgotten | Fault::ScriptHalfLogged => crashing,
+        Fault::WitnessForgotten | Fault::ScriptHalfLogged | Fault::MovedUnwritten => crashing,
         Fault::ChainUnchecked => Plan { clients: 12, operations: 600, ..crashing },
         Fault::LineJumped => Plan { crashes: 0, buggify: true, ..crashing },
         _ if OF_JOURNAL.contains(&fault) => Plan { crashes: 6, ..crashing },

@@ -11,7 +11,7 @@ use engine::rng::Rng;
 pub use self::coverage::Coverage;
 use crate::cluster_sim::plan::Plan;
 use crate::features::Feature::{
-    Archive, Encryption, MixedSettings, Sessions, Splits, SpreadLeaders, Standby,
+    ActiveCores, Archive, Encryption, MixedSettings, Sessions, Splits, SpreadLeaders, Standby,
 };
 use crate::features::Features;
 use crate::scenario::{Scenario, Simulation};
@@ -33,8 +33,9 @@ impl Swarm {
         let is_drawn = |feature: &Features| match *feature {
             // A standby doubles the nodes, and its runs are the longest.
             _ if feature.has(Standby) => rng.below(16) < eighths,
-            // A separate generator, so that other draws are unaffected.
+            // Separate generators, so that other draws are unaffected.
             Features::SHARED_CONNECTIONS => Rng::new(seed ^ 0x5AA2_ED00).below(8) < eighths,
+            _ if feature.has(ActiveCores) => Rng::new(seed ^ 0xAC71_7E00).below(8) < eighths,
             _ => rng.below(8) < eighths,
         };
         let drawn =

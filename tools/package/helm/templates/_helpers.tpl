@@ -46,7 +46,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
   "auto-init" (printf "command:sh /etc/quoring/scripts/record-founding %s-founding" $name)
   "auto-rejoin" true
   "shards" .Values.shards
-  "cores" .Values.cores
+  "cores-max" .Values.cores
   "maxmemory" .Values.maxmemory -}}
 {{- if .Values.tls.existingSecret -}}
   {{- $flags = merge (dict

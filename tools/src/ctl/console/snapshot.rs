@@ -54,6 +54,8 @@ pub(crate) struct NodeStats {
     pub uptime_s: u64,
     pub clients: u64,
     commands: u64,
+    active_cores: u64,
+    cores: u64,
     pub memory: u64,
     memory_max: u64,
     pub disk_free: Option<u64>,
@@ -172,6 +174,9 @@ impl NodeStats {
             uptime_s: number("uptime_in_seconds"),
             clients: number("connected_clients"),
             commands: number("instantaneous_ops_per_sec"),
+            // All cores of release 0.6.0 are active.
+            active_cores: info.number("active_cores").unwrap_or(number("cores")),
+            cores: number("cores"),
             memory: number("used_memory"),
             disk_free: info.number("disk_available_bytes").ok(),
             memory_max: Some(number("maxmemory"))

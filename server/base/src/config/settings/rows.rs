@@ -602,9 +602,17 @@ pub(super) static CORES: &[Setting] = &[
     Setting::new(
         "cores",
         "COUNT",
-        "Number of server threads",
+        "Fixed number of cores, which are the threads that own shards",
         |c| c.cores.to_string(),
         Text(|c, v| put(&mut c.cores, number(v, 1, CORES_MAX as i64))),
+    )
+    .default_is("as many as the load needs, up to `cores-max`"),
+    Setting::new(
+        "cores-max",
+        "COUNT",
+        "Most cores that the load may activate; `cores` and `cpus` take precedence",
+        |c| c.cores.to_string(),
+        Text(|c, v| put(&mut c.cores_max, number(v, 1, CORES_MAX as i64))),
     )
     .default_is("one per CPU; fewer on large hosts and in limited containers"),
     Setting::new(
@@ -622,7 +630,7 @@ pub(super) static CORES: &[Setting] = &[
         |c| c.shards.map_or(String::new(), |shards| shards.to_string()),
         Text(|c, v| put(&mut c.shards, number(v, 1, crate::limits::SHARDS_MAX).map(Some))),
     )
-    .default_is("as many as cores"),
+    .default_is("`cores`, or else `cores-max`"),
     Setting::new(
         "client-move-threshold",
         "COUNT",

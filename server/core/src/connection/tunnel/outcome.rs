@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! outcome := id:u64  flags:u8  [part:u32]  reply
-//! id      := node:10  incarnation:8  tag:24  number:20      bits, from the highest; two more are 0
+//! id      := node:10  start:8  tag:24  number:20      bits, from the highest; two more are 0
 //! part    := key position:14  key count:16  merge:2
 //! ```
 //!
@@ -15,20 +15,20 @@ use replication::ids::Term;
 
 const NUMBER_BITS: u32 = 20;
 const TAG_BITS: u32 = 24;
-const INCARNATION_BITS: u32 = 8;
+const START_BITS: u32 = 8;
 const ID_BITS: u32 = 62;
 
 /// The number of commands that can be numbered under one tag.
 pub(crate) const NUMBER_COUNT: u64 = 1 << NUMBER_BITS;
 pub(crate) const TAG_COUNT: u32 = 1 << TAG_BITS;
 /// Nodes whose ids differ by a multiple of this number cannot be told apart.
-pub(crate) const NODE_COUNT: u64 = 1 << (ID_BITS - INCARNATION_BITS - TAG_BITS - NUMBER_BITS);
+pub(crate) const NODE_COUNT: u64 = 1 << (ID_BITS - START_BITS - TAG_BITS - NUMBER_BITS);
 
 const HAS_CHANGED: u8 = 1;
 const HAS_PART: u8 = 2;
 const LACKS_REPLY: u8 = 4;
 
-/// The bits of an id that identify the sending node and its incarnation.
+/// The bits of an id that identify the sending node and its start.
 pub(crate) fn sender_of(id: u64) -> u64 {
     id >> (TAG_BITS + NUMBER_BITS)
 }
@@ -38,8 +38,8 @@ pub(crate) fn tag_of(id: u64) -> u32 {
 }
 
 /// The id of the first command with this tag.
-pub(crate) fn first_id(node: u64, incarnation: u64, tag: u32) -> u64 {
-    let sender = ((node % NODE_COUNT) << INCARNATION_BITS) + incarnation % (1 << INCARNATION_BITS);
+pub(crate) fn first_id(node: u64, start: u64, tag: u32) -> u64 {
+    let sender = ((node % NODE_COUNT) << START_BITS) + start % (1 << START_BITS);
     (sender << TAG_BITS | u64::from(tag)) << NUMBER_BITS
 }
 

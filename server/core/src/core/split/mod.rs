@@ -45,8 +45,10 @@ pub(super) fn drive(core: &mut Core) {
     report_status(core);
     answer_poll(core);
     let Core { context, store, checkpoints, replication, .. } = core;
+    // A split waits for the end of a change of the active cores.
     let is_leading = context.is_coordinator()
-        && replication.drive_online_split(context, store, &checkpoints.archiving);
+        && (replication.reassignment.is_directing
+            || replication.drive_online_split(context, store, &checkpoints.archiving));
     let state = &mut replication.split;
     let period_ns = match () {
         () if is_dividing || state.goal.is_some() || !state.stale_cores.is_empty() => {
@@ -146,7 +148,7 @@ fn report_status(Core { context, store, checkpoints, replication, jobs, memory, 
     let is_occupied = jobs.has_occupations() || checkpoints.active.is_some();
     let index_bytes: usize = store.shards.in_use().map(|shard| shard.index_bytes()).sum();
     let spare_bytes = memory.account.free_bytes().saturating_add(memory.account.limit_bytes() / 5);
-    let owner_count = context.shard_count().min(context.config.cores);
+    let owner_count = context.shard_count().min(context.active_cores().count());
     let has_checkpoint = |shard| {
         let valid = context.splits.first_index()..=store.release.point(ShardId(shard)).0;
         valid.contains(&checkpoints.files_of(shard).newest().0)
@@ -183,7 +185,10 @@ fn answer_poll(core: &mut Core) {
         replication.propose_due_markers(store);
         replication.split.wake_ns = Some(context.now.mono_ns + SLICE_PERIOD_NS / 20);
     }
-    if !is_idle(core) || !core.context.local_shards().all(|shard| is_ready(core, shard, &goal)) {
+    if !core.has_no_shard_work()
+        || core.checkpoints.uses_directory()
+        || !core.context.local_shards().all(|shard| is_ready(core, shard, &goal))
+    {
         return core.replication.split.was_busy = true;
     }
     let Some(poll) = core.replication.split.poll.take() else { return };
@@ -193,19 +198,6 @@ fn answer_poll(core: &mut Core) {
     if was_busy && matches!(goal, Goal::Drained) {
         core.replication.for_each_replica(|_, _, replica| replica.group.send_heartbeats());
     }
-}
-
-/// Whether nothing in progress on this core refers to a shard by its number.
-fn is_idle(core: &Core) -> bool {
-    let Core { checkpoints, replication, clients, read_points, searches, .. } = core;
-    core.is_drained()
-        && !checkpoints.uses_directory()
-        && !replication.catch_up.is_receiving()
-        && !replication.replicas.has_large_entries()
-        && !read_points.is_limited
-        && searches.pending.is_empty()
-        && searches.tasks.is_empty()
-        && clients.migrations.by_client.is_empty()
 }
 
 fn is_ready(Core { context, store, replication, .. }: &Core, id: u16, goal: &Goal) -> bool {

@@ -6,7 +6,7 @@
 //! Invariant: a message that names shards is handled only by a core with the sender's shards.
 
 use base::machine::online_split::OnlineSplit;
-use base::placement::{add_shard, home_of};
+use base::placement::add_shard;
 use engine::command::table::find_command;
 use engine::keyspace::Shard;
 use replication::group::NodeId;
@@ -41,7 +41,7 @@ pub(super) fn run(core: &mut Core, split: &OnlineSplit, parents: &[Parent]) {
     if context.is_coordinator() {
         tracing::info!(from = parents.len(), to = count, "serving the new shards");
     }
-    context.homes = (0..count).map(|shard| home_of(shard, count, cores)).collect();
+    context.set_shard_count(count);
     context.config.shards = Some(count);
     context.splits = context.splits.after(split.clone());
     context.take_local_updates();

@@ -9,6 +9,8 @@ pub enum MoveMessage {
     Offer {
         from: u16,
         conn: ConnId,
+        /// The active cores have changed. The target takes the client however many it has.
+        is_relocation: bool,
     },
     /// A target that accepts gets exactly one of the next two messages.
     Verdict {

@@ -4,7 +4,8 @@
 /// Field, metric, help text. A value of -1 in INFO means "none", and yields no sample.
 pub(crate) const NUMBERS: &[(&str, &str, &str)] = &[
     ("uptime_in_seconds", "uptime_seconds", "Time since the start"),
-    ("cores", "cores", "Threads with shards"),
+    ("cores", "cores", "Cores, active or not"),
+    ("active_cores", "active_cores", "Cores that own shards now"),
     ("shards", "shards", "Parts of the data"),
     (
         "tls_server_cert_expires_in_seconds",

@@ -52,7 +52,7 @@ impl Replication {
             _ if retains_nothing => 0,
             0 => 0,
             _ if is_pinned => u64::MAX,
-            bytes => checkpoints.space.cap_retained(bytes),
+            bytes => checkpoints.space.cap_retained(context.for_group(bytes)),
         };
         let needed_after = |shard: ShardId| {
             let Some(replica) = replicas.get(shard.0) else { return Index(u64::MAX) };
@@ -68,7 +68,7 @@ impl Replication {
         let awaits_archive = archive.is_on()
             && !retains_nothing
             && log.covered_bytes(&checkpointed) - log.covered_bytes(&archived)
-                <= checkpoints.space.cap_unarchived(archive.log_bytes);
+                <= checkpoints.space.cap_unarchived(context.for_group(archive.log_bytes));
         let covered = |shard| {
             let index = if awaits_archive { archived(shard) } else { checkpointed(shard) };
             replication::invariant!(
@@ -244,7 +244,7 @@ impl CatchUp {
             if !links.is_linked(node) {
                 continue;
             }
-            let first_readable = first_readable_index(context, store, shard)
+            let first_readable = first_readable_index(context, store, shard, replica)
                 .filter(|first_readable| *first_readable <= next);
             let position = store.log.as_ref().and_then(|log| log.place_of(shard, next));
             let Some(position) = position.filter(|_| first_readable.is_some()) else {
@@ -308,10 +308,15 @@ impl Replicas {
 }
 
 /// The shard's first entry that can be read from the log for followers.
-fn first_readable_index(context: &Context, store: &Store, shard: ShardId) -> Option<Index> {
+fn first_readable_index(
+    context: &Context,
+    store: &Store,
+    shard: ShardId,
+    replica: &Replica,
+) -> Option<Index> {
     match context.config.catch_up_log_bytes {
         0 => None,
-        _ => store.log.as_ref()?.reach(shard, u64::MAX),
+        _ => Some(store.log.as_ref()?.reach(shard, u64::MAX)?.max(replica.first_in_log)),
     }
 }
 
@@ -323,7 +328,8 @@ pub(crate) fn log_covers_transfers(
     replica: &Replica,
 ) -> bool {
     let Some(min_index) = replica.needed_after_transfers() else { return true };
-    first_readable_index(context, store, shard).is_some_and(|first| first.0 <= min_index.0 + 1)
+    first_readable_index(context, store, shard, replica)
+        .is_some_and(|first| first.0 <= min_index.0 + 1)
 }
 
 /// Marks the entries that can no longer be read from the log as unavailable to the Raft group.
@@ -333,7 +339,7 @@ fn mark_entries_unavailable(
     shard: ShardId,
     replica: &mut Replica,
 ) {
-    let last_unavailable = first_readable_index(context, store, shard)
+    let last_unavailable = first_readable_index(context, store, shard, replica)
         .map_or(Index(u64::MAX), |first| Index(first.0 - 1));
     replica.group.lose(last_unavailable);
 }

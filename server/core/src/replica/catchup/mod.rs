@@ -113,6 +113,14 @@ impl CatchUp {
         self.chunk_reads.clear();
     }
 
+    /// Whether this core sends entries or a checkpoint from its files, or receives a checkpoint.
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_receiving()
+            || !self.log_cursors.is_empty()
+            || !self.chunk_reads.is_empty()
+            || self.read_in_flight.is_some()
+    }
+
     pub(crate) fn is_receiving(&self) -> bool {
         self.receiving.is_some()
     }

@@ -37,7 +37,8 @@ impl RateLimiter {
 
     /// Accounts for a read at the configured rate, and in the disk's budget for background work.
     pub(super) fn on_read(&mut self, context: &Context, store: &Store, bytes: u64) {
-        let (now_ns, rate) = (context.now.mono_ns, context.config.catch_up_bytes_per_second);
+        let rate = context.for_group(context.config.catch_up_bytes_per_second);
+        let now_ns = context.now.mono_ns;
         self.spend(now_ns, rate, bytes);
         let logged_bytes = store.log.as_ref().map_or(0, |log| log.written_bytes());
         let yielding_bytes = self.yielding_part(bytes, logged_bytes);

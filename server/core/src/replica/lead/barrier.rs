@@ -5,17 +5,21 @@ use crate::context::pause::{Pause, Scope};
 
 #[derive(Clone, Copy)]
 pub(crate) enum Reason {
-    /// These three stop all input: no command is parsed or begun, and no key expires.
+    /// These four stop all input: no command is parsed or begun, and no key expires.
     Handover = 1,
     Growth = 2,
     Split = 4,
+    Reassignment = 32,
     /// Holds writes, so that the archive's last cut has all of them.
     FinalCut = 8,
     /// Holds all commands, except those that restore the previous leader's subscribers.
     Subscribers = 16,
 }
 
-const STOPS_INPUT: u8 = Reason::Handover as u8 | Reason::Growth as u8 | Reason::Split as u8;
+const STOPS_INPUT: u8 = Reason::Handover as u8
+    | Reason::Growth as u8
+    | Reason::Split as u8
+    | Reason::Reassignment as u8;
 
 #[derive(Default)]
 pub(crate) struct Barrier {

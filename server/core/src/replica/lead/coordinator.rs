@@ -136,10 +136,17 @@ impl Replication {
 }
 
 impl Leadership {
-    /// Drops the reports about logs, after a split has replaced those.
+    /// Drops the reports about logs, after a split has replaced those, or before they move.
     pub(crate) fn forget_ready_reports(&mut self) {
         self.coordinator.statuses.iter_mut().flatten().for_each(|status| status.ready = None);
         self.last_report.is_sent = false;
+    }
+
+    /// Lowers each reported lease to the earliest of the node, before shards change their cores.
+    /// Until a core reports again, its lease then covers whichever shards it gets.
+    pub(crate) fn limit_reported_leases(&mut self, own_until_ns: u64) {
+        let until_ns = self.coordinator.others_leased_until_ns(self.epoch).min(own_until_ns);
+        self.coordinator.statuses.iter_mut().flatten().for_each(|it| it.leased_until_ns = until_ns);
     }
 
     pub(crate) fn on_core_status(&mut self, status: CoreStatus) {

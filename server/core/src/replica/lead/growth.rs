@@ -71,6 +71,10 @@ impl Growth {
         self.is_quiesced
     }
 
+    pub(crate) fn has_requester(&self) -> bool {
+        self.requester.is_some()
+    }
+
     pub(crate) fn take_requester(&mut self) -> Option<Requester> {
         self.requester.take()
     }

@@ -203,6 +203,18 @@ impl Handover {
         self.barrier.holds(Reason::Split)
     }
 
+    /// Whether commands are paused so that shards can be divided, or can pass to other cores.
+    pub(crate) fn is_rearranging(&self) -> bool {
+        self.is_splitting() || self.barrier.holds(Reason::Reassignment)
+    }
+
+    /// Whether neither the node's lead nor that of a single shard is being handed over.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.is_idle()
+            && self.shards.values().all(|shard| shard.stage == Stage::Idle)
+            && !self.barrier.holds(Reason::Subscribers)
+    }
+
     /// Whether a hand-over or the conversion into a cluster has paused commands.
     #[inline]
     pub(crate) fn is_draining(&self) -> bool {

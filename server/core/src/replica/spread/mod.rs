@@ -110,6 +110,25 @@ struct LocalShardState {
     is_sealed: bool,
 }
 
+/// What only a shard's owner knows about it, on its way to the next owner.
+pub(crate) struct MovedShardState {
+    local: LocalShardState,
+    leased_until_ns: u64,
+}
+
+impl Spread {
+    pub(super) fn take_shard(&mut self, shard: u16) -> MovedShardState {
+        let shard = usize::from(shard);
+        let local = std::mem::take(&mut self.local_shards[shard]);
+        MovedShardState { local, leased_until_ns: self.leaderships[shard].leased_until_ns }
+    }
+
+    pub(super) fn add_shard(&mut self, shard: u16, moved: MovedShardState) {
+        self.local_shards[usize::from(shard)] = moved.local;
+        self.leaderships[usize::from(shard)].leased_until_ns = moved.leased_until_ns;
+    }
+}
+
 /// A move that the balancer has begun.
 #[derive(Debug)]
 struct Move {

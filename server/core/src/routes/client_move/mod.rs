@@ -1,12 +1,14 @@
 //! A connection whose commands mostly run at one other core moves to that core (ADR 93).
 //!
-//! Gain: its commands need no messages between cores any more.
+//! Gain: its commands need no messages between cores any more. For the same reason, the clients of
+//! an inactive core move to the active ones, and spread out again when more become active.
 //!
 //! Invariant: nothing refers to a connection when it leaves, and no reply is owed to it.
 //! Invariant: a request about clients finds it at the source, or waits for it at the target.
 
 pub(crate) mod state;
 
+use base::limits::RELOCATION_COMMANDS;
 use base::machine::io::{ConnId, MovedClient, Output};
 use base::placement::client_cores;
 use faults::Fault;
@@ -29,21 +31,72 @@ const SURPLUS_CLIENTS: usize = 8;
 pub(crate) fn offer(core: &mut Core, connection: &mut Connection) {
     // Without a partial command, the runtime cannot borrow the client's buffer during the move.
     let is_idle = connection.may_run() && connection.query.is_empty();
-    if is_idle
-        && is_movable(core, connection)
-        && let Some(target) = connection.replies.affinity.take_result(connection.commands_total)
-    {
-        core.client_moves.unanswered_offers += 1;
-        core.waiting.enter(connection, Waiting::Answer);
-        send(core, target, MoveMessage::Offer { from: core.context.id, conn: connection.id });
+    let (total, is_relocation) =
+        (connection.commands_total, connection.replies.affinity.is_relocating());
+    if is_idle && is_movable(core, connection) {
+        match is_relocation {
+            true => relocate(core, connection),
+            false => {
+                let target = connection.replies.affinity.take_result(total);
+                target.into_iter().for_each(|target| suspend(core, connection, target, false));
+            }
+        }
+    } else if is_relocation {
+        connection.replies.affinity.relocate_at(Some(total + RELOCATION_COMMANDS));
     }
+}
+
+/// Plans the moves that follow a change of the active cores. An idle client moves with its next
+/// command. A busy one may never be idle again, so it moves now, while no reply is owed to it.
+#[cold]
+pub(crate) fn on_cores_changed(core: &mut Core, has_grown: bool) {
+    let must_move = has_grown || !core.context.is_active_core();
+    let mut busy = Vec::new();
+    for connection in core.clients.connections.iter_mut() {
+        connection.replies.affinity.relocate_at(must_move.then_some(RELOCATION_COMMANDS));
+        busy.extend((!connection.query.is_empty()).then_some(connection.id));
+    }
+    let client_move_threshold = core.context.config.client_move_threshold;
+    for conn in busy {
+        let Some(mut connection) = core.clients.connections.take(conn) else { continue };
+        if connection.replies.affinity.is_due(client_move_threshold, connection.commands_total)
+            && connection.may_run()
+            && !connection.has_partial_work(core.context.settings.shared_bytes_min)
+            && is_movable(core, &mut connection)
+        {
+            relocate(core, &mut connection);
+        }
+        core.clients.connections.put_back(connection);
+    }
+}
+
+/// Offers a client to the next active core in turn.
+fn relocate(core: &mut Core, connection: &mut Connection) {
+    let (active, local_core) = (core.context.active_cores(), core.context.id);
+    let groups = client_cores(active.count());
+    let turn = core.client_moves.relocations + usize::from(local_core);
+    core.client_moves.relocations += 1;
+    let target = active.core_of_group(groups.start + turn % groups.len());
+    // A client whose move fails tries again.
+    let retry_at = connection.commands_total + RELOCATION_COMMANDS;
+    connection.replies.affinity.relocate_at((target != local_core).then_some(retry_at));
+    if target != local_core {
+        suspend(core, connection, target, true);
+    }
+}
+
+fn suspend(core: &mut Core, connection: &mut Connection, target: u16, is_relocation: bool) {
+    core.client_moves.unanswered_offers += 1;
+    core.waiting.enter(connection, Waiting::Answer);
+    let (from, conn) = (core.context.id, connection.id);
+    send(core, target, MoveMessage::Offer { from, conn, is_relocation });
 }
 
 #[cold]
 pub(crate) fn on_message(core: &mut Core, message: MoveMessage) {
     match message {
-        MoveMessage::Offer { from, conn } => {
-            let is_accepted = allows_moves(core) && has_room(core);
+        MoveMessage::Offer { from, conn, is_relocation } => {
+            let is_accepted = allows_moves(core) && (is_relocation || has_room(core));
             core.client_moves.expected += usize::from(is_accepted);
             send(core, from, MoveMessage::Verdict { from: core.context.id, conn, is_accepted });
         }
@@ -93,6 +146,9 @@ pub(crate) fn on_socket(core: &mut Core, conn: ConnId, client_id: u64) {
     let may_stay =
         Fault::MovedClientUnchecked.is_injected() || refresh_login(&core.context, &mut connection);
     connection.id = conn;
+    if connection.replies.affinity.is_relocating() {
+        connection.replies.affinity.relocate_at(None);
+    }
     connection.waiting = Waiting::Nothing;
     connection.dirty = false;
     connection.runnable = false;
@@ -131,11 +187,11 @@ fn allows_moves(Core { context, replication, clients, client_moves, .. }: &Core)
 }
 
 fn has_room(Core { context, clients, client_moves, .. }: &Core) -> bool {
-    let cores = client_cores(context.config.cores);
+    let cores = client_cores(context.active_cores().count());
     let share = clients.connections.served_by_node() / cores.len();
     // With two cores, twice the share would be every client.
     let clients_max = share + share * (cores.len() - 1) / cores.len() + SURPLUS_CLIENTS;
-    cores.contains(&context.id.into())
+    cores.contains(&context.active_cores().group_of(context.id))
         && clients.connections.served() + client_moves.expected < clients_max
 }
 

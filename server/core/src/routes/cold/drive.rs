@@ -6,6 +6,7 @@ use engine::tier::{Mode, Task};
 
 use super::{peers, reads, reservations, snapshot};
 use crate::core::Core;
+use crate::mesh::message::Message;
 use crate::metrics::counters::Counter;
 
 const TICK_NS: u64 = 100_000_000;
@@ -226,8 +227,10 @@ fn finish_tasks(Core { context, store, cold, waiting, .. }: &mut Core) {
         let (id, is_available) = (task.shard(), store.is_available(task.shard()));
         match store.shards.get_mut(id.into()).filter(|_| is_available) {
             Some(shard) => shard.finish_task(task),
-            // A split may have given its number to another core.
-            None => cold.finished_tasks.extend(context.owns_shard(id.into()).then_some(task)),
+            None if context.owns_shard(id.into()) => cold.finished_tasks.push(task),
+            None => {
+                context.outbox.send(context.owner_of(id), Message::ValueTaskDone(Box::new(task)))
+            }
         }
         waiting.wake_keys(&store.shards, &[id]);
     }

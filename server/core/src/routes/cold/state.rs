@@ -116,6 +116,12 @@ impl ColdValues {
         self.waiters.is_empty() && self.fences.is_empty()
     }
 
+    /// Takes a task that its shard's former owner has begun.
+    pub(crate) fn on_task_returned(&mut self, task: Task) {
+        self.finished_tasks.push(task);
+        self.wake_ns = Some(0);
+    }
+
     /// Returns the waiter's ticket.
     pub(crate) fn enqueue_for(&mut self, waiter: Waiter, reads: Vec<Read>) -> u64 {
         self.last_ticket += 1;

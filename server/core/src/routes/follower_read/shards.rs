@@ -35,7 +35,7 @@ pub(crate) fn on_message(core: &mut Core, step: ReadPointMessage) {
         ReadPointMessage::Collected { node, indexes } => {
             leader::on_collected(points, replication, node, indexes)
         }
-        ReadPointMessage::Response { .. } if replication.handover.is_splitting() => {}
+        ReadPointMessage::Response { .. } if replication.handover.is_rearranging() => {}
         ReadPointMessage::Response { asked_ns, point } => {
             points.exchange.on_response(context, asked_ns, point)
         }

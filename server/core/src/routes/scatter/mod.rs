@@ -89,8 +89,8 @@ pub(super) fn send(
         }
         context.outbox.send(COORDINATOR, Message::ForRound(scatter()));
     } else {
-        scatters.next_reads_ns =
-            context.now.mono_ns + READ_COLLECTION_NS_PER_CORE * context.config.cores as u64;
+        scatters.next_reads_ns = context.now.mono_ns
+            + READ_COLLECTION_NS_PER_CORE * context.active_cores().count() as u64;
         sent.scatter
             .owners()
             .for_each(|owner| context.outbox.send(owner, Message::Scatter(scatter())));

@@ -79,6 +79,7 @@ impl Core {
         if self.replication.leadership.has_lost_leadership()
             || self.replication.growth.is_quiesced()
             || self.replication.split.is_quiesced()
+            || self.replication.reassignment.is_frozen
             || self.store.is_frozen(shard)
                 && !self.replication.has_readable_copy(&self.context, shard)
         {

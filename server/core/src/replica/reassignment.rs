@@ -1,0 +1,113 @@
+//! A core's state during a change of the active cores, and the move of a replica to another core.
+
+use base::placement::ActiveCores;
+use faults::Fault;
+use replication::group::NodeId;
+use replication::ids::{Index, Lsn, ShardId};
+
+use super::Replication;
+use super::shard::{Replica, ReplicaState};
+use super::spread::MovedShardState;
+use crate::context::Context;
+use crate::mesh::message::GroupMessages;
+use crate::mesh::reassignment::Stage;
+use crate::store::Store;
+
+/// Beyond this size, a frozen core drops the messages of peers. Raft repeats them.
+const HELD_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Default)]
+pub(crate) struct ReassignmentState {
+    /// The stage that this core was last ordered to reach, and the cores that are to be active.
+    pub order: Option<(Stage, ActiveCores)>,
+    /// The stage is `Frozen` or `Switched`.
+    pub is_frozen: bool,
+    /// At the coordinator: a change is under way, or is about to begin.
+    pub is_directing: bool,
+    /// The messages that peers have sent since the core froze.
+    pub held_messages: GroupMessages,
+}
+
+impl ReassignmentState {
+    #[cold]
+    pub(crate) fn hold(&mut self, from: NodeId, shard: ShardId, message: &[u8]) {
+        if self.held_messages.bytes() + message.len() <= HELD_BYTES_MAX {
+            self.held_messages.push(from, shard, message);
+        }
+    }
+}
+
+/// A replica on its way to another core.
+pub(crate) struct MovedReplica {
+    replica: Box<Replica>,
+    spread: MovedShardState,
+}
+
+impl Replication {
+    /// Why this core's replicas cannot change their core now.
+    pub(crate) fn reassignment_obstacle(
+        &self,
+        context: &Context,
+        target: ActiveCores,
+    ) -> Option<&'static str> {
+        let is_in_transition = |replica: &Replica| {
+            replica.state != ReplicaState::Following && replica.has_lost_leadership()
+        };
+        let is_sending = |replica: &Replica| {
+            !replica.transfers.is_empty()
+                || !replica.log_pins.is_empty()
+                || replica.checkpoint_needed_ns.is_some()
+        };
+        let any = |test: &dyn Fn(&Replica) -> bool| self.replicas.iter().any(|(_, it)| test(it));
+        let is_opening = self.leadership.is_single_leader() && !self.leadership.is_epoch_open();
+        Some(match () {
+            () if self.split.wake_ns.is_some() || context.splits.needs_parents => "a split",
+            () if self.growth.has_requester() => "the conversion into a cluster",
+            () if !self.handover.is_at_rest() => "a hand-over",
+            // The cores switch one by one, each when its own shards allow it.
+            () if self.spread.is_configured() != self.is_spread() => "a new layout of the leaders",
+            () if is_opening || self.must_step_down() || any(&is_in_transition) => "an election",
+            () if self.catch_up.is_active() || any(&is_sending) => "the catch-up of a node",
+            // Only a shard's owner reads its log for followers, so the move would cost such a node
+            // a checkpoint. That is worth it only for a load that needs more cores.
+            // Only the links of the coordinator are never silent.
+            () if context.is_coordinator()
+                && target.count() < context.active_cores().count()
+                && self.membership.other_nodes().any(|(node, _)| !self.links.is_heard(node)) =>
+            {
+                "an absent node"
+            }
+            () => return None,
+        })
+    }
+
+    /// Takes out the replica of a shard that leaves. This core's log has written all its records.
+    pub(crate) fn take_replica(&mut self, store: &mut Store, shard: u16) -> Option<MovedReplica> {
+        let mut replica = self.replicas.remove(shard)?;
+        store.shards.set_unused(shard, false);
+        self.handover.remove_shard(shard);
+        // The numbers of these records mean nothing in another log.
+        replica.unsynced_writes.iter_mut().for_each(|(lsn, _)| *lsn = Lsn(0));
+        replica.first_in_log = Index(replica.group.last().0 + 1);
+        Some(MovedReplica { replica, spread: self.spread.take_shard(shard) })
+    }
+
+    pub(crate) fn add_replica(&mut self, context: &Context, shard: u16, moved: MovedReplica) {
+        let MovedReplica { mut replica, spread } = moved;
+        replica.group.set_reluctant(self.membership.delays_campaign);
+        self.replicas.insert(shard, replica, context.now.mono_ns);
+        self.spread.add_shard(shard, spread);
+    }
+
+    /// Discards what the cores have reported about their former shards. Call this before any leave.
+    pub(crate) fn forget_core_reports(&mut self, store: &mut Store) {
+        if !Fault::LeaseLeftBehind.is_injected() {
+            self.leadership.limit_reported_leases(self.replicas.summary().leased_until_ns);
+        }
+        self.leadership.forget_ready_reports();
+        self.membership.members_changed = true;
+        self.membership.plan_progress.fill(None);
+        self.holders.forget_all();
+        store.away.deferred_changes.clear();
+    }
+}
