@@ -20,7 +20,7 @@ pub struct Index(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);
 
-/// Number of a node's start; no two starts on one data directory share one.
+/// A number that rises with each start of a node, and with each change of its active cores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 

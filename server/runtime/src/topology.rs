@@ -20,7 +20,7 @@ const CONTAINER_CORES_MIN: usize = 2;
 pub(crate) struct Cpu {
     pub id: usize,
     /// The first CPU of its physical core.
-    first_sibling: usize,
+    pub first_sibling: usize,
     pub numa_node: usize,
 }
 

@@ -97,6 +97,16 @@ fn a_limited_container_does_not_claim_its_host() {
 }
 
 #[test]
+fn each_numa_node_keeps_an_active_core() {
+    let least = |nodes: &[usize]| {
+        let cpu = |(id, node): (usize, &usize)| Cpu { id, first_sibling: id, numa_node: *node };
+        let cores = nodes.iter().enumerate().map(cpu).collect();
+        Placement { cores, spare: Vec::new() }.least_active_cores(nodes.len().max(4))
+    };
+    assert_eq!([&[][..], &[0; 4], &[0, 0, 1, 1], &[0, 0, 0, 1]].map(least), [1, 1, 2, 4]);
+}
+
+#[test]
 fn listed_cpus_must_be_allowed_and_enough() {
     let topology = topology(&two_sockets(), "0-7");
     assert_eq!(ids(&Placement::plan(&topology, 2, &[3, 5, 6]).unwrap().cores), [3, 5]);

@@ -9,11 +9,11 @@ pub(crate) enum Reason {
     Handover = 1,
     Growth = 2,
     Split = 4,
-    Reassignment = 32,
+    Reassignment = 8,
     /// Holds writes, so that the archive's last cut has all of them.
-    FinalCut = 8,
+    FinalCut = 16,
     /// Holds all commands, except those that restore the previous leader's subscribers.
-    Subscribers = 16,
+    Subscribers = 32,
 }
 
 const STOPS_INPUT: u8 = Reason::Handover as u8
