@@ -142,7 +142,7 @@ impl SimpleMachine for Floor {
             }
             Input::Shutdown => self.stopping = true,
             Input::SentPart { .. } | Input::Filled { .. } | Input::Connected { .. } => {}
-            Input::Mesh { .. } | Input::Log(_) | Input::Load { .. } => {}
+            Input::Mesh { .. } | Input::Log(_) | Input::Load(_) => {}
         }
     }
 

@@ -715,6 +715,15 @@ pub const AUTHOR_RECORDS_MAX: usize = 1 << 16;
 /// An active core is saturated if it works for this share of two samples in a row.
 pub const CORE_SATURATED_PERCENT: u8 = 85;
 
+/// Its turns must also be this long on average. With shorter ones, a request waits for less time
+/// than a message to another core takes.
+pub const CORE_SATURATED_TURN_NS: u64 = 30_000;
+
+/// Cores that have joined leave after this time if they have found no processors. The pause before
+/// the next trial doubles up to the limit.
+pub const CORE_TRIAL_NS: u64 = 150_000_000;
+pub const CORE_TRIAL_RETRY_NS_MAX: u64 = 20_000_000_000;
+
 /// A saturated core multiplies the active cores by this factor, so that three steps reach 64.
 pub const CORE_GROWTH_FACTOR: usize = 4;
 

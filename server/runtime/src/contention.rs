@@ -43,6 +43,11 @@ impl Contention {
         self.shared_until_ns.is_some() || self.last.running_ns == 0
     }
 
+    /// The time that the thread has waited for a processor, or 0 if the kernel does not say.
+    pub(crate) fn waiting_ns(&self) -> u64 {
+        self.statistics.as_ref().and_then(Times::read).map_or(0, |times| times.waiting_ns)
+    }
+
     #[inline]
     pub(crate) fn on_turn(&mut self, now_ns: u64) {
         if now_ns >= self.next_sample_ns {

@@ -21,7 +21,7 @@ use super::file::{Done, LogFiles, Operation};
 use super::jobs::Jobs;
 use super::limits::{DRAIN_NS_MAX, TURN_COMPLETIONS_MAX};
 use super::listeners::Listeners;
-use super::load::LoadMeter;
+use super::load::{LoadMeter, ThreadClocks};
 use super::mesh::{Mesh, Packet};
 use super::ring::Ring;
 use super::shared::{CoreId, Shared};
@@ -201,8 +201,10 @@ impl<M: Drives> Driver<M> {
         self.signal_shutdown()?;
         self.connections.report_disconnects(&mut self.state.machine);
         self.deliver_mesh()?;
-        if let Some(percent) = self.load.sample_if_due(now.mono_ns) {
-            self.state.machine.on_input(Input::Load { percent });
+        if self.load.is_due(now.mono_ns) {
+            let (running_ns, waiting_ns) = (timer::thread_cpu_ns(), self.contention.waiting_ns());
+            let clocks = ThreadClocks { now_ns: now.mono_ns, running_ns, waiting_ns };
+            self.state.machine.on_input(Input::Load(self.load.sample(clocks)));
         }
         self.deliver_done();
         if self.dials.has_failed() {

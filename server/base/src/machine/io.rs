@@ -81,11 +81,18 @@ pub enum Input<'a, M, W> {
     Mesh { from: u16, message: M },
     /// A log operation ended.
     Log(W),
-    /// The share of the time since the previous sample in which the core's thread has worked.
-    /// Polling does not count. A sleeping core takes no samples.
-    Load { percent: u8 },
+    /// The load since the previous sample. A sleeping core takes none.
+    Load(Load),
     /// SIGTERM or SIGINT: drain and stop.
     Shutdown,
+}
+
+/// The shares of some time that a core's thread has worked, and has waited for a processor.
+#[derive(Clone, Copy, Debug)]
+pub struct Load {
+    /// Polling is not work.
+    pub working_percent: u8,
+    pub waiting_percent: u8,
 }
 
 /// A core's request to the runtime. `M` is the inter-core message type, `L` a storage operation.

@@ -160,7 +160,7 @@ impl Machine for Core {
             }
             Input::Mesh { message, .. } => self.on_message(message),
             Input::Log(done) => self.on_background_done(done),
-            Input::Load { percent } => reassignment::on_load(self, percent),
+            Input::Load(load) => reassignment::on_load(self, load),
             Input::Shutdown => crate::backup::final_cut::on_shutdown_request(self, false),
         }
         self.run_ready();

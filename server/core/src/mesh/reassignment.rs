@@ -2,6 +2,7 @@
 
 use std::any::Any;
 
+use base::machine::io::Load;
 use base::placement::ActiveCores;
 use engine::keyspace::Shard;
 
@@ -9,7 +10,7 @@ use super::message::Message;
 
 pub enum ReassignmentMessage {
     /// To the coordinator: how busy an active core was in its last sample.
-    Load { from: u16, percent: u8, is_saturated: bool },
+    Load { from: u16, load: Load, is_saturated: bool },
     /// To the coordinator, from DEBUG ACTIVE-CORES.
     Wanted(usize),
     /// To all cores. Each answers when it has reached the stage.

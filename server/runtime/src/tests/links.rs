@@ -145,7 +145,7 @@ impl SimpleMachine for Talker {
                 self.conns.get_mut(&conn).expect("a connection of ours").sending = false;
                 self.touched.push(conn);
             }
-            Input::SentPart { .. } | Input::Filled { .. } | Input::Load { .. } => {}
+            Input::SentPart { .. } | Input::Filled { .. } | Input::Load(_) => {}
             Input::Shutdown => self.stopping = true,
             Input::Mesh { .. } | Input::Log(_) => unreachable!("it has neither"),
         }

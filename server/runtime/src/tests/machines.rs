@@ -166,7 +166,7 @@ impl SimpleMachine for Echo {
                 self.report(Event::SendFailed { error });
                 self.close(conn.index);
             }
-            Input::Load { .. } => {}
+            Input::Load(_) => {}
             Input::Shutdown => {
                 let open: Vec<u32> = self.clients.keys().copied().collect();
                 for index in open {

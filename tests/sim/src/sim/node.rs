@@ -13,7 +13,7 @@ use base::directory::orders::StorageOperation;
 use base::machine::doubles::FakeHost;
 use base::machine::founding::GrowthOrder;
 use base::machine::host::Host;
-use base::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
+use base::machine::io::{ConnId, Input, Load, Machine, MovedClient, Now, OsError, Output, Port};
 use base::machine::known_peers::InMemoryPeers;
 use base::machine::node::Node as SharedNode;
 use engine::defrag::Defrag;
@@ -530,7 +530,9 @@ fn deliver(core: &mut Core, input: QueuedInput) {
         QueuedInput::Secured(conn, channel) => return core.on_secured(*conn, *channel),
         QueuedInput::SentPart(conn) => Input::SentPart { conn: *conn },
         QueuedInput::SendFailed(conn) => Input::SendFailed { conn: *conn, error: OsError(EPIPE) },
-        QueuedInput::Load(percent) => Input::Load { percent: *percent },
+        QueuedInput::Load(percent) => {
+            Input::Load(Load { working_percent: *percent, waiting_percent: 0 })
+        }
         QueuedInput::Shutdown => Input::Shutdown,
         QueuedInput::Event(action) => return core.record_event(action),
         QueuedInput::Grow(request) => return core.order_growth(request),

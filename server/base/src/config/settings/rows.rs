@@ -334,8 +334,8 @@ static MEMORY: &[Setting] = &[
     Setting::new(
         "maxmemory-clients",
         "BYTES",
-        "Memory for all clients, also as a part of maxmemory (10%). Each core has an equal share, \
-         and disconnects its largest clients above it; 0: any amount",
+        "Memory for all clients, also as a part of maxmemory (10%). Each core has a share, and \
+         disconnects its largest clients above it; 0: any amount",
         |c| c.maxmemory_clients.text(),
         Text(|c, v| put(&mut c.maxmemory_clients, ClientMemory::parse(v).map_err(Into::into))),
     )

@@ -24,12 +24,18 @@ pub(super) struct Director {
 
 struct Attempt {
     target: ActiveCores,
-    is_growth: bool,
+    earlier_count: usize,
     stage: Stage,
     pending_cores: usize,
     was_busy: bool,
     deadline_ns: u64,
     paused_since_ns: Option<u64>,
+}
+
+impl Attempt {
+    fn is_growth(&self) -> bool {
+        self.target.count() > self.earlier_count
+    }
 }
 
 impl Director {
@@ -49,7 +55,7 @@ impl Director {
         }
         self.attempt = Some(Attempt {
             target: ActiveCores::new(count, context.config.cores),
-            is_growth: count > current,
+            earlier_count: current,
             stage: Stage::Prepared,
             pending_cores: 0,
             was_busy: false,
@@ -61,7 +67,7 @@ impl Director {
 
     fn poll(&mut self, context: &mut Context, stage: Stage) {
         let Some(attempt) = &mut self.attempt else { return };
-        let (now_ns, pause_ns) = (context.now.mono_ns, self.demand.pause_ns(attempt.is_growth));
+        let (now_ns, pause_ns) = (context.now.mono_ns, self.demand.pause_ns(attempt.is_growth()));
         if std::mem::replace(&mut attempt.stage, stage) != stage {
             let frozen_ns_max = context.config.election_timeout_ns() / FROZEN_TIMEOUT_DIVISOR;
             attempt.paused_since_ns.get_or_insert(now_ns);
@@ -112,7 +118,7 @@ impl Director {
         let Some(attempt) = self.resume(context) else { return };
         let cores = attempt.target.count();
         tracing::debug!(cores, "the change of the active cores waits for {reason}");
-        self.demand.on_failed(context.now.mono_ns, attempt.is_growth, has_timed_out);
+        self.demand.on_failed(context.now.mono_ns, attempt.is_growth(), has_timed_out);
     }
 
     fn finish(&mut self, context: &mut Context) {
@@ -122,7 +128,7 @@ impl Director {
             attempt.paused_since_ns.map_or(0, |since_ns| now_ns.saturating_sub(since_ns) / 1000);
         tracing::info!(cores = attempt.target.count(), paused_us, "changed the active cores");
         context.counters.add(Counter::CoreChanges, 1);
-        self.demand.on_changed(now_ns);
+        self.demand.on_changed(now_ns, attempt.earlier_count, attempt.target.count());
     }
 
     fn resume(&mut self, context: &mut Context) -> Option<Attempt> {

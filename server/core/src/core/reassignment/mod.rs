@@ -13,8 +13,8 @@ mod switch;
 
 use std::collections::VecDeque;
 
-use base::limits::{CORE_LOAD_PERCENT_MIN, CORE_SATURATED_PERCENT};
-use base::machine::io::{Input, Machine};
+use base::limits::{CORE_LOAD_PERCENT_MIN, CORE_SATURATED_PERCENT, CORE_SATURATED_TURN_NS};
+use base::machine::io::{Input, Load, Machine};
 use base::placement::ActiveCores;
 use demand::Demand;
 use director::Director;
@@ -26,6 +26,7 @@ use crate::completion::LogDone;
 use crate::context::COORDINATOR;
 use crate::mesh::message::Message;
 use crate::mesh::reassignment::{ReassignmentMessage, Stage};
+use crate::metrics::counters::Counter;
 use crate::replica::lead::barrier::Reason;
 use crate::routes::client_move;
 use crate::routes::trip::state::Purpose;
@@ -46,7 +47,9 @@ pub(crate) struct Reassignment {
     held_inputs: Vec<Input<'static, Message, LogDone>>,
     /// The number of active cores before the change.
     earlier_count: usize,
-    /// The last sample of this core's load was at the limit.
+    /// The time and the count of turns at the last sample of the load, and whether that was at the
+    /// limit.
+    sampled: (u64, u64),
     was_saturated: bool,
     director: Director,
 }
@@ -69,13 +72,18 @@ impl Reassignment {
 
 /// Passes a sample of this core's load to the coordinator.
 #[cold]
-pub(super) fn on_load(core: &mut Core, percent: u8) {
+pub(super) fn on_load(core: &mut Core, load: Load) {
     let Core { context, reassignment: state, .. } = core;
-    let is_at_limit = percent >= CORE_SATURATED_PERCENT;
+    let (percent, turns) = (load.working_percent, context.counters.get(Counter::Turns));
+    let (since_ns, turns_before) =
+        std::mem::replace(&mut state.sampled, (context.now.mono_ns, turns));
+    let work_ns = context.now.mono_ns.saturating_sub(since_ns) / 100 * u64::from(percent);
+    let is_at_limit = percent >= CORE_SATURATED_PERCENT
+        && work_ns >= turns.saturating_sub(turns_before) * CORE_SATURATED_TURN_NS;
     let is_saturated = std::mem::replace(&mut state.was_saturated, is_at_limit) && is_at_limit;
     let is_of_interest = context.is_coordinator() || percent >= CORE_LOAD_PERCENT_MIN;
     if context.config.follows_load() && context.is_active_core() && is_of_interest {
-        let load = ReassignmentMessage::Load { from: context.id, percent, is_saturated };
+        let load = ReassignmentMessage::Load { from: context.id, load, is_saturated };
         core.deliver(COORDINATOR, load.into());
     }
 }
@@ -99,8 +107,8 @@ pub(super) fn request(core: &mut Core, count: usize) {
 pub(super) fn on_message(core: &mut Core, message: ReassignmentMessage) {
     let Core { context, reassignment: state, .. } = core;
     match message {
-        ReassignmentMessage::Load { from, percent, is_saturated } => {
-            state.director.demand.record(from, percent);
+        ReassignmentMessage::Load { from, load, is_saturated } => {
+            state.director.demand.record(from, load);
             let (count, total) = (context.active_cores().count(), context.config.cores);
             match state.director.demand.may_grow(context.now.mono_ns) {
                 true if needs_all_cores(core) => request(core, total),
@@ -252,7 +260,9 @@ fn review(core: &mut Core) {
     let demand = &mut state.director.demand;
     let needed = demand.end_period(context.now.mono_ns, context.config.cores_at_start());
     state.due_ns = Some(demand.period_end_ns());
-    if needed < context.active_cores().count() && !needs_all_cores(core) {
+    if let Some(needed) = needed.filter(|needed| *needed < context.active_cores().count())
+        && !needs_all_cores(core)
+    {
         request(core, needed);
     }
 }

@@ -31,18 +31,14 @@ const SURPLUS_CLIENTS: usize = 8;
 pub(crate) fn offer(core: &mut Core, connection: &mut Connection) {
     // Without a partial command, the runtime cannot borrow the client's buffer during the move.
     let is_idle = connection.may_run() && connection.query.is_empty();
-    let (total, is_relocation) =
-        (connection.commands_total, connection.replies.affinity.is_relocating());
-    if is_idle && is_movable(core, connection) {
-        match is_relocation {
-            true => relocate(core, connection),
-            false => {
-                let target = connection.replies.affinity.take_result(total);
-                target.into_iter().for_each(|target| suspend(core, connection, target, false));
-            }
-        }
-    } else if is_relocation {
-        connection.replies.affinity.relocate_at(Some(total + RELOCATION_COMMANDS));
+    if !is_idle || !is_movable(core, connection) {
+        return;
+    }
+    let affinity = &mut connection.replies.affinity;
+    if affinity.is_relocating() {
+        relocate(core, connection);
+    } else if let Some(target) = affinity.take_result(connection.commands_total) {
+        suspend(core, connection, target, false);
     }
 }
 

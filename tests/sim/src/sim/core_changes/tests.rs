@@ -1,4 +1,4 @@
-use base::limits::{CORE_CALM_NS, RELOCATION_COMMANDS};
+use base::limits::{CORE_CALM_NS, CORE_TRIAL_NS, RELOCATION_COMMANDS};
 
 use crate::sim::manual_node::{ManualDriver, client, config, key};
 use crate::sim::node::QueuedInput;
@@ -25,6 +25,7 @@ fn figure(driver: &mut ManualDriver, name: &str) -> u64 {
 /// Returns the number of active cores after these samples.
 fn load(driver: &mut ManualDriver, core: u16, samples: &[u8]) -> u64 {
     for percent in samples {
+        driver.now_ns += 30_000_000;
         driver.node.add(core, QueuedInput::Load(*percent));
         driver.settle();
     }
@@ -46,8 +47,15 @@ fn cores_join_under_load_and_leave_after_a_calm_period() {
     let driver = &mut start(8, 1);
     assert_eq!(load(driver, 0, &[100, 84, 100, 0]), 1, "single peaks");
     assert_eq!(load(driver, 3, &[100; 3]), 1, "a core without shards");
+    for _ in 0..3 {
+        (0..1000).for_each(|_| _ = driver.turn(0));
+        driver.node.add(0, QueuedInput::Load(100));
+    }
+    assert_eq!(load(driver, 0, &[0]), 1, "turns of 10 microseconds");
     assert_eq!(load(driver, 0, &[85, 85]), 4);
     assert_eq!(load(driver, 2, &[90, 90]), 8);
+    driver.now_ns += CORE_TRIAL_NS;
+    driver.settle();
     for (core, percent) in [(1, 40), (5, 40)] {
         load(driver, core, &[percent]);
     }
