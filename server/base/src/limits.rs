@@ -720,16 +720,22 @@ pub const CORE_SATURATED_PERCENT: u8 = 85;
 pub const CORE_SATURATED_TURN_NS: u64 = 30_000;
 
 /// Cores that have joined leave after this time if they have found no processors. The pause before
-/// the next trial doubles up to the limit.
+/// the next trial doubles from the first limit to the second.
 pub const CORE_TRIAL_NS: u64 = 150_000_000;
+pub const CORE_TRIAL_RETRY_NS_MIN: u64 = 5_000_000_000;
 pub const CORE_TRIAL_RETRY_NS_MAX: u64 = 20_000_000_000;
 
 /// A saturated core multiplies the active cores by this factor, so that three steps reach 64.
 pub const CORE_GROWTH_FACTOR: usize = 4;
 
-/// Fewer cores remain active if the peaks of such a period would have kept them at most this busy.
-pub const CORE_CALM_NS: u64 = 5_000_000_000;
-pub const CORE_CALM_PERCENT: usize = 50;
+/// Fewer cores remain active if the peaks of such a period add up to at most this share of each.
+/// The first share exceeds a whole core, since up to half of the work is owed to the number of
+/// cores. If a reduction proves too early, the period doubles and the next share applies.
+pub const CORE_CALM_NS: u64 = 1_000_000_000;
+pub const CORE_CALM_PERCENTS: [usize; 6] = [150, 110, 80, 70, 60, 50];
+
+/// One such mistake is forgotten for each time that the fewer cores have sufficed for so long.
+pub const CORE_MISTAKE_NS: u64 = 30_000_000_000;
 
 /// A smaller load is not worth waking the coordinator for.
 pub const CORE_LOAD_PERCENT_MIN: u8 = 3;

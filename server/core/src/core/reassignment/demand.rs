@@ -1,8 +1,9 @@
 //! Derives the number of cores that a node needs from the load of its active cores.
 
 use base::limits::{
-    CORE_CALM_NS, CORE_CALM_PERCENT, CORE_GROWTH_FACTOR, CORE_PAUSE_NS_MAX, CORE_PAUSE_NS_MIN,
-    CORE_RETRY_NS_MAX, CORE_TRIAL_NS, CORE_TRIAL_RETRY_NS_MAX,
+    CORE_CALM_NS, CORE_CALM_PERCENTS, CORE_GROWTH_FACTOR, CORE_MISTAKE_NS, CORE_PAUSE_NS_MAX,
+    CORE_PAUSE_NS_MIN, CORE_RETRY_NS_MAX, CORE_TRIAL_NS, CORE_TRIAL_RETRY_NS_MAX,
+    CORE_TRIAL_RETRY_NS_MIN,
 };
 use base::machine::io::Load;
 
@@ -18,6 +19,9 @@ pub(super) struct Demand {
     trial_of: Option<usize>,
     /// The trials in a row whose cores have found no processors.
     failed_trials: u32,
+    /// The reductions that had to be undone within a period, and the time of the last reduction.
+    early_reductions: usize,
+    reduced_ns: Option<u64>,
     /// The pauses that were too short, for a growth and for a reduction.
     growth_timeouts: u32,
     reduction_timeouts: u32,
@@ -64,7 +68,8 @@ impl Demand {
             // A power of two for each NUMA node, so that no core serves two of them.
             None => {
                 let peaks: usize = self.loads.iter().map(|load| load.peak).sum();
-                Some(least * peaks.div_ceil(least * CORE_CALM_PERCENT).next_power_of_two())
+                let percent = CORE_CALM_PERCENTS[self.early_reductions];
+                Some(least * peaks.div_ceil(least * percent).next_power_of_two())
             }
         };
         self.begin_period(now_ns);
@@ -81,7 +86,8 @@ impl Demand {
             self.failed_trials = 0;
             return None;
         }
-        let pause_ns = doubled(CORE_CALM_NS, self.failed_trials).min(CORE_TRIAL_RETRY_NS_MAX);
+        let pause_ns =
+            doubled(CORE_TRIAL_RETRY_NS_MIN, self.failed_trials).min(CORE_TRIAL_RETRY_NS_MAX);
         (self.next_growth_ns, self.failed_trials) = (now_ns + pause_ns, self.failed_trials + 1);
         Some(earlier)
     }
@@ -89,8 +95,23 @@ impl Demand {
     fn begin_period(&mut self, now_ns: u64) {
         self.loads.clear();
         self.trial_of = None;
-        let period_ns = doubled(CORE_CALM_NS, self.reduction_timeouts);
+        let period_ns = doubled(self.calm_ns(), self.reduction_timeouts);
         self.period_end_ns = now_ns + period_ns.min(CORE_RETRY_NS_MAX);
+    }
+
+    fn calm_ns(&self) -> u64 {
+        CORE_CALM_NS << self.early_reductions
+    }
+
+    /// Learns from the time for which the last reduction has lasted.
+    fn judge_reduction(&mut self, now_ns: u64) {
+        let Some(reduced_ns) = self.reduced_ns.take() else { return };
+        self.early_reductions = match now_ns.saturating_sub(reduced_ns) {
+            ns if ns < self.calm_ns() => {
+                (self.early_reductions + 1).min(CORE_CALM_PERCENTS.len() - 1)
+            }
+            ns => self.early_reductions.saturating_sub((ns / CORE_MISTAKE_NS) as usize),
+        };
     }
 
     /// How long clients may be paused. A saturated core has a queue to finish, so it gets more time
@@ -104,8 +125,11 @@ impl Demand {
         self.reduction_timeouts = 0;
         self.begin_period(now_ns);
         if count > earlier {
+            self.judge_reduction(now_ns);
             (self.trial_of, self.period_end_ns) = (Some(earlier), now_ns + CORE_TRIAL_NS);
         } else {
+            // Cores that have found no processors say nothing about the load.
+            self.reduced_ns = self.may_grow(now_ns).then_some(now_ns);
             self.growth_timeouts = 0;
         }
     }
@@ -138,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_remaining_cores_are_at_most_half_busy() {
+    fn the_peaks_of_a_period_decide_how_many_cores_remain() {
         let needed = |peaks: &[u8], least| {
             let mut demand = Demand::default();
             record(&mut demand, peaks, 0);
@@ -146,11 +170,29 @@ mod tests {
             demand.end_period(0, least).unwrap()
         };
         assert_eq!(needed(&[], 1), 1);
-        assert_eq!(needed(&[25, 25], 1), 1);
-        assert_eq!(needed(&[25, 26], 1), 2);
-        assert_eq!(needed(&[30; 4], 1), 4);
+        assert_eq!(needed(&[75, 75], 1), 1);
+        assert_eq!(needed(&[75, 76], 1), 2);
+        assert_eq!(needed(&[80; 4], 1), 4);
         assert_eq!(needed(&[], 3), 3);
-        assert_eq!(needed(&[40; 4], 3), 6);
+        assert_eq!(needed(&[80; 6], 3), 6);
+    }
+
+    #[test]
+    fn a_steady_load_meets_too_few_cores_twice_at_most() {
+        let (mut demand, mut now_ns, mut reductions) = (Demand::default(), 0, 0);
+        for _ in 0..1000 {
+            record(&mut demand, &[45, 45], 0);
+            now_ns = demand.period_end_ns();
+            if demand.end_period(now_ns, 1) == Some(1) {
+                reductions += 1;
+                demand.on_changed(now_ns, 2, 1);
+                demand.on_changed(now_ns + 100_000_000, 1, 2);
+            }
+        }
+        assert_eq!(reductions, 2);
+        demand.on_changed(now_ns, 2, 1);
+        demand.on_changed(now_ns + 2 * CORE_MISTAKE_NS, 1, 2);
+        assert_eq!(demand.early_reductions, 0);
     }
 
     #[test]
@@ -163,8 +205,8 @@ mod tests {
         };
         assert_eq!(trial(&[30; 4], 0), (None, 0), "the load is small");
         assert_eq!(trial(&[50; 4], 50), (None, 0), "they have got a second processor");
-        assert_eq!(trial(&[30; 4], 50), (Some(1), CORE_CALM_NS));
-        assert_eq!(trial(&[30; 4], 50), (Some(1), 2 * CORE_CALM_NS));
+        assert_eq!(trial(&[30; 4], 50), (Some(1), CORE_TRIAL_RETRY_NS_MIN));
+        assert_eq!(trial(&[30; 4], 50), (Some(1), 2 * CORE_TRIAL_RETRY_NS_MIN));
         let last = (0..100).map(|_| trial(&[30; 4], 50)).last();
         assert_eq!(last, Some((Some(1), CORE_TRIAL_RETRY_NS_MAX)));
     }

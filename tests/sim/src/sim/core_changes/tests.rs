@@ -56,7 +56,7 @@ fn cores_join_under_load_and_leave_after_a_calm_period() {
     assert_eq!(load(driver, 2, &[90, 90]), 8);
     driver.now_ns += CORE_TRIAL_NS;
     driver.settle();
-    for (core, percent) in [(1, 40), (5, 40)] {
+    for (core, percent) in [(1, 80), (5, 80)] {
         load(driver, core, &[percent]);
     }
     assert_eq!(pass_period(driver), 2);
