@@ -78,7 +78,7 @@ fn pinned_cpus(cores: usize, allowed: Vec<usize>) -> Vec<usize> {
             tracing::warn!(
                 cores,
                 processors,
-                "threads not pinned: more cores than CPUs. Lower --cores"
+                "threads not pinned: more cores than CPUs. Lower --cores or --cores-max"
             );
         }
         std::cmp::Ordering::Less => tracing::info!(

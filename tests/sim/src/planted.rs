@@ -25,17 +25,6 @@ pub(crate) const OF_CACHES: [Fault; 4] = [
     Fault::CacheOutlivesLeader,
 ];
 
-/// The faults in a change of the active cores.
-pub(crate) const OF_CORE_CHANGES: [Fault; 7] = [
-    Fault::IncarnationShared,
-    Fault::MovedUnwritten,
-    Fault::ReadersLeftBehind,
-    Fault::VoteLeftBehind,
-    Fault::MovedVotesUnawaited,
-    Fault::LeaseLeftBehind,
-    Fault::CoresPolledOnce,
-];
-
 /// A seed that fails with a planted bug, and only then.
 #[derive(Debug)]
 pub struct Finding {
@@ -132,7 +121,7 @@ pub(crate) use planted;
 pub(crate) fn configured_for<T>(fault: Fault, run: impl FnOnce(Selection) -> T) -> T {
     match fault {
         Fault::ReferenceKept => run(Features::DEFAULT.with(Feature::Tiering).into()),
-        _ if OF_CORE_CHANGES.contains(&fault) => {
+        Fault::IncarnationShared | Fault::ReadersLeftBehind => {
             run(Features::DEFAULT.with(Feature::ActiveCores).into())
         }
         // Either of these two safeguards keeps a standalone server's last transactions.

@@ -88,3 +88,18 @@ fn active_cores_change_on_all_nodes_while_a_follower_forwards_writes() {
     assert_eq!(cluster.ask("MGET a b c d").unwrap().flat(), vec![rounds.to_string(); 4].join(" "));
     cluster.await_equal().unwrap();
 }
+
+#[test]
+fn a_follower_that_activates_cores_before_it_has_a_leader_can_read_all_shards() {
+    let mut cluster = Cluster::start_with(3, &["--cores-max", "4", "--shards", "4"]).unwrap();
+    cluster.ask("MSET a 1 b 1 c 1 d 1").unwrap();
+    cluster.await_equal().unwrap();
+    // The node misses a write, so that it cannot be elected.
+    cluster.kill(0).unwrap();
+    cluster.ask("MSET a 2 b 2 c 2 d 2").unwrap();
+    (1..3).for_each(|node| cluster.kill(node).unwrap());
+    cluster.start_node(0).unwrap();
+    activate_cores(&mut Client::connect(cluster.addresses()[0]).unwrap(), 4).unwrap();
+    (1..3).for_each(|node| cluster.start_node(node).unwrap());
+    cluster.await_equal().unwrap();
+}

@@ -129,18 +129,8 @@ listed_enum! {
         IncarnationKept,
         /// Shards pass to other cores without a new incarnation.
         IncarnationShared,
-        /// Shards pass to other cores before their logs have written all records.
-        MovedUnwritten,
-        /// A shard's new owner does not log the shard's vote.
-        VoteLeftBehind,
-        /// After shards have passed to other cores, logs are released without awaiting the votes.
-        MovedVotesUnawaited,
         /// A shard passes to another core without its tracking table.
         ReadersLeftBehind,
-        /// The coordinator keeps the leases that cores have reported for their former shards.
-        LeaseLeftBehind,
-        /// Shards pass to other cores after one poll, while messages may be in the mesh.
-        CoresPolledOnce,
         /// After ENOSPC, zero-filling a segment waits for writes that wait for the segment.
         ZerosAwaitWrites,
         /// A write of the log for which there was no space counts as done.

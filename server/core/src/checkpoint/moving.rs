@@ -3,7 +3,6 @@
 use base::directory::catalogue::Files;
 use base::machine::file_watch::FileStamp;
 use base::placement::ActiveCores;
-use faults::Fault;
 use replication::ids::{Incarnation, Index, ShardId};
 
 use super::Checkpoints;
@@ -63,7 +62,7 @@ impl Checkpoints {
 
     /// As after a start, no segment may go until all cores have logged the votes of their shards.
     pub(crate) fn on_cores_changed(&mut self, context: &Context, store: &Store) {
-        if store.log.is_some() && !Fault::MovedVotesUnawaited.is_injected() {
+        if store.log.is_some() {
             self.cores_starting = context.config.cores;
             self.is_startup_durable = false;
         }
@@ -80,6 +79,13 @@ impl Checkpoints {
         let (is_due, is_requested) = (self.due.contains(&shard), self.requested.contains(&shard));
         self.due.retain(|other| *other != shard);
         self.requested.retain(|other| *other != shard);
+        if self.requested.is_empty() && self.active.is_none() {
+            self.timing.began_ns = None;
+        }
+        // The next owner repeats a failed checkpoint, and reports the result.
+        if is_due && self.due.is_empty() {
+            (self.stats.last_failed, self.timing.failures_in_row) = (false, 0);
+        }
         MovedFiles {
             files: std::mem::take(&mut self.files[slot]),
             stamps: self.damage.stamps.extract_if(.., |key, _| key.0 == id).collect(),

@@ -52,10 +52,10 @@ impl Clock {
         self.ticks.saturating_sub(applied_tick) as usize
     }
 
-    /// Takes over a group that another core has ticked so far. The next tick is a whole period away:
-    /// if a follower's timeout ran fast, it could vote during its leader's lease.
-    pub(super) fn add_shard(&mut self, shard: usize, now_ns: u64) {
-        (self.last_tick_ns, self.ticks_until_wake) = (now_ns, 1);
+    /// Takes over a group whose last tick was on another core. Its next one must not come early: if
+    /// a follower's timeout ran fast, it could vote during its leader's lease.
+    pub(super) fn add_shard(&mut self, shard: usize, last_tick_ns: u64) {
+        (self.last_tick_ns, self.ticks_until_wake) = (self.last_tick_ns.max(last_tick_ns), 1);
         self.applied_tick[shard] = self.ticks;
         self.set_due(shard, 0);
     }

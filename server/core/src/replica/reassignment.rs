@@ -1,7 +1,6 @@
 //! A core's state during a change of the active cores, and the move of a replica to another core.
 
 use base::placement::ActiveCores;
-use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::{Index, Lsn, ShardId};
 
@@ -40,6 +39,7 @@ impl ReassignmentState {
 /// A replica on its way to another core.
 pub(crate) struct MovedReplica {
     replica: Box<Replica>,
+    last_tick_ns: u64,
     spread: MovedShardState,
 }
 
@@ -67,6 +67,13 @@ impl Replication {
             // The cores switch one by one, each when its own shards allow it.
             () if self.spread.is_configured() != self.is_spread() => "a new layout of the leaders",
             () if is_opening || self.must_step_down() || any(&is_in_transition) => "an election",
+            // Each core reports whether the groups that it has follow the plan.
+            () if context.is_coordinator()
+                && self.leadership.is_single_leader()
+                && !self.is_plan_complete() =>
+            {
+                "a change of members"
+            }
             () if self.catch_up.is_active() || any(&is_sending) => "the catch-up of a node",
             // Only a shard's owner reads its log for followers, so the move would cost such a node
             // a checkpoint. That is worth it only for a load that needs more cores.
@@ -89,24 +96,23 @@ impl Replication {
         // The numbers of these records mean nothing in another log.
         replica.unsynced_writes.iter_mut().for_each(|(lsn, _)| *lsn = Lsn(0));
         replica.first_in_log = Index(replica.group.last().0 + 1);
-        Some(MovedReplica { replica, spread: self.spread.take_shard(shard) })
+        let last_tick_ns = self.replicas.clock.last_tick_ns;
+        Some(MovedReplica { replica, last_tick_ns, spread: self.spread.take_shard(shard) })
     }
 
-    pub(crate) fn add_replica(&mut self, context: &Context, shard: u16, moved: MovedReplica) {
-        let MovedReplica { mut replica, spread } = moved;
+    pub(crate) fn add_replica(&mut self, shard: u16, moved: MovedReplica) {
+        let MovedReplica { mut replica, last_tick_ns, spread } = moved;
         replica.group.set_reluctant(self.membership.delays_campaign);
-        self.replicas.insert(shard, replica, context.now.mono_ns);
+        self.replicas.insert(shard, replica, last_tick_ns);
         self.spread.add_shard(shard, spread);
     }
 
     /// Discards what the cores have reported about their former shards. Call this before any leave.
     pub(crate) fn forget_core_reports(&mut self, store: &mut Store) {
-        if !Fault::LeaseLeftBehind.is_injected() {
-            self.leadership.limit_reported_leases(self.replicas.summary().leased_until_ns);
-        }
+        self.leadership.limit_reported_leases(self.replicas.summary().leased_until_ns);
         self.leadership.forget_ready_reports();
         self.membership.members_changed = true;
-        self.membership.plan_progress.fill(None);
+        self.floors.next_query_ns = 0;
         self.holders.forget_all();
         store.away.deferred_changes.clear();
     }

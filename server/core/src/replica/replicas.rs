@@ -195,8 +195,8 @@ impl Replicas {
     }
 
     /// Adds the replica of a shard that another core had.
-    pub(super) fn insert(&mut self, shard: u16, replica: Box<Replica>, now_ns: u64) {
-        self.clock.add_shard(shard.into(), now_ns);
+    pub(super) fn insert(&mut self, shard: u16, replica: Box<Replica>, last_tick_ns: u64) {
+        self.clock.add_shard(shard.into(), last_tick_ns);
         self.executing[usize::from(shard)] = replica.is_executing();
         self.writing.set(shard, !replica.unsynced_writes.is_empty());
         self.put(shard, replica);

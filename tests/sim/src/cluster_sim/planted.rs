@@ -119,10 +119,6 @@ planted! {
     SplitTailUnarchived 3 "and the leader had|restored with other data|is there without"
     SplitLogUnchecked 47 "was split at entry|another had|Register(|Pair(|Counter(|List("
     SplitSettledEarly 131 "has no valid checkpoint"
-    VoteLeftBehind 0 ""
-    MovedVotesUnawaited 0 ""
-    LeaseLeftBehind 0 ""
-    CoresPolledOnce 0 ""
     StandbyRepeats 39 "differs from"
     PromotesEarly 1 "differs from cut"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
@@ -384,18 +380,6 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
             let archives = fault == Fault::SplitTailUnarchived;
             let only = (fault == Fault::SplitSettledEarly).then_some(Trouble::PowerCutOfAll);
             Plan { nodes: 3, archives, only, forgetful: false, ..base }.split()
-        }
-        Fault::VoteLeftBehind | Fault::MovedVotesUnawaited => Plan {
-            shards: 3,
-            cores: 3,
-            nodes: 3,
-            forgetful: true,
-            only: Some(Trouble::PowerCut),
-            ..base
-        },
-        Fault::LeaseLeftBehind | Fault::CoresPolledOnce => {
-            let wide = Plan { nodes: 3, shards: 4, cores: 4, transactions_percent: 75, ..base };
-            Plan { only: Some(Trouble::Isolation), election_timeout_ms: 100, ..wide }
         }
         Fault::ReaderSkipsGap => {
             Plan { nodes: 3, shards: 3, only: Some(Trouble::Partition), ..base }

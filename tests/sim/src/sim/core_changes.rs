@@ -2,8 +2,10 @@
 
 use base::config::Config;
 use engine::rng::Rng;
+use replication::log::Tail;
 use server_core::core::Core;
 
+use super::disk::Disk;
 use crate::features::{Feature, Selection};
 
 /// The pauses between changes are below one of these, which each start draws anew.
@@ -40,6 +42,14 @@ impl CoreChanges {
             core.order_active_cores(1 + self.rng.below(core.see().config().cores as u64) as usize);
         }
     }
+}
+
+/// A vote must outlast the moves of its shard, and the release of the log that first had it.
+pub(super) fn check_votes(disk: &mut Disk, tails: &[Tail]) -> Result<(), String> {
+    let found = tails.iter().flat_map(|tail| tail.votes.keys()).map(|shard| shard.0).collect();
+    let earlier = std::mem::replace(&mut disk.voted_shards, found);
+    let lost = earlier.difference(&disk.voted_shards).next();
+    lost.map_or(Ok(()), |shard| Err(format!("no log has the vote of shard {shard} any more")))
 }
 
 #[cfg(test)]

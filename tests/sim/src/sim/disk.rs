@@ -130,6 +130,8 @@ pub struct Disk {
     written_bytes: BTreeMap<u16, u64>,
     /// The segments and records that recovery must find.
     pub newest: Newest,
+    /// The shards for which the last start found a vote.
+    pub voted_shards: std::collections::BTreeSet<u16>,
     pub reach: Reach,
     /// Checkpoints, and those that a start found damaged.
     pub files: Files,

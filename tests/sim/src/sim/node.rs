@@ -33,7 +33,7 @@ use server_core::mesh::message::Message;
 use self::completion::to_completion;
 use self::reply_ages::ReplyAges;
 use super::client_moves::MovedSockets;
-use super::core_changes::CoreChanges;
+use super::core_changes::{CoreChanges, check_votes};
 use super::disk::Disk;
 use super::encryption::Keys;
 use super::holders::Holders;
@@ -268,6 +268,9 @@ impl Node {
         let hasher = Hasher64::new(seeds);
         let config = &crate::tiering::configure(config, features, disk, rng)?;
         let recovered = recover_disk(config, disk, hasher)?;
+        if features.has(Feature::ActiveCores) {
+            check_votes(disk, &recovered.tails)?;
+        }
         let identity = identity_of(config).log(0);
         let seed = rng.next_u64();
         let mut config = config.clone();

@@ -60,8 +60,7 @@ planted! {
     StrayKept 25 WRONG_DATA
     PooledUnfenced 244 WRONG_DATA
     ReferenceKept 0 WRONG_DATA
-    IncarnationShared 0 ""
-    MovedUnwritten 0 ""
+    IncarnationShared 2 LOST_ENTRIES
     ReadersLeftBehind 0 "a cache keeps old values"
     JournalIgnored 4 LOST_PIECES
     JournalUnchecked 60 LOST_PIECES
@@ -92,7 +91,7 @@ pub(crate) fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     // Shared and ordered writes leave few moments in which a crash shows these.
     let crashing = Plan { clients: 24, crashes: 30, operations: 1_500, ..plan };
     let plan = match fault {
-        Fault::WitnessForgotten | Fault::ScriptHalfLogged | Fault::MovedUnwritten => crashing,
+        Fault::WitnessForgotten | Fault::ScriptHalfLogged => crashing,
         Fault::ChainUnchecked => Plan { clients: 12, operations: 600, ..crashing },
         Fault::LineJumped => Plan { crashes: 0, buggify: true, ..crashing },
         _ if OF_JOURNAL.contains(&fault) => Plan { crashes: 6, ..crashing },

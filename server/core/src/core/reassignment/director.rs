@@ -5,7 +5,6 @@
 
 use base::limits::CORE_PREPARATION_NS_MAX;
 use base::placement::ActiveCores;
-use faults::Fault;
 
 use super::demand::Demand;
 use crate::context::Context;
@@ -88,7 +87,7 @@ impl Director {
         let Some(attempt) = self.attempt.as_mut().filter(|_| number == self.last_poll) else {
             return;
         };
-        attempt.was_busy |= was_busy && !Fault::CoresPolledOnce.is_injected();
+        attempt.was_busy |= was_busy;
         attempt.pending_cores -= 1;
         match attempt.stage {
             _ if attempt.pending_cores > 0 => {}

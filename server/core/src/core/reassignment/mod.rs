@@ -18,7 +18,6 @@ use base::machine::io::{Input, Load, Machine};
 use base::placement::ActiveCores;
 use demand::Demand;
 use director::Director;
-use faults::Fault;
 use replication::link::frame::Received;
 
 use super::Core;
@@ -313,9 +312,8 @@ fn has_reached(core: &mut Core, stage: Stage, target: ActiveCores) -> bool {
         }
         Stage::Drained => is_idle(core),
         Stage::Frozen => {
-            let log = store.log.as_ref().filter(|_| !Fault::MovedUnwritten.is_injected());
             core.replication.reassignment.is_frozen
-                && log.is_none_or(|log| log.written() == log.appended())
+                && store.log.as_ref().is_none_or(|log| log.written() == log.appended())
         }
         Stage::Switched => !state.awaits_shards(),
     }

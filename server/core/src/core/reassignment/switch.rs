@@ -75,20 +75,18 @@ pub(super) fn begin(core: &mut Core, target: ActiveCores) -> usize {
 
 pub(super) fn on_shards(core: &mut Core, transfers: Vec<Transfer>) {
     for Transfer { shard, state } in transfers {
-        let Core { context, store, checkpoints, replication, .. } = core;
+        let Core { store, checkpoints, replication, .. } = core;
         let id = shard.id();
         let ShardState { released, point, vote, files, replica, readers, schedule } =
             *state.downcast().expect("a transfer has the state of its shard");
         store.released[usize::from(id)] = released;
         store.release.put(ShardId(id), point);
-        if let Some((log, vote)) = store.log.as_mut().zip(vote)
-            && !Fault::VoteLeftBehind.is_injected()
-        {
+        if let Some((log, vote)) = store.log.as_mut().zip(vote) {
             log.append_vote(ShardId(id), vote);
         }
         checkpoints.add_shard(store, id, files);
         if let Some(replica) = replica {
-            replication.add_replica(context, id, replica);
+            replication.add_replica(id, replica);
         }
         readers.into_iter().for_each(|table| core.pubsub.tables.put(id, table));
         core.cold.shards.extend(schedule.map(|schedule| (id, schedule)));
