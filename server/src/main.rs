@@ -80,7 +80,8 @@ fn start(flags: Flags) -> Result<(), StartError> {
     tracing::info!("CPUs: {topology}");
     if topology.quota().is_some_and(|quota| config.cores as f64 > quota.max(1.0)) {
         tracing::warn!(
-            "more cores than the CPU quota: under load all will be paused. Lower --cores or --cores-max"
+            "more cores than the CPU quota: under load all will be paused. Lower --cores or \
+             --cores-max"
         );
     }
     let placement = placement?;

@@ -58,7 +58,7 @@ impl EarlierStarts {
         Ok(EarlierStarts { current_incarnation, incarnation: 0, logs, sources, last_read: 0 })
     }
 
-    /// Follows a change of the active cores. What was the current incarnation is now an earlier one.
+    /// Follows a change of the active cores. The current incarnation becomes an earlier one.
     pub(crate) fn advance_to(&mut self, current_incarnation: u64) {
         if std::mem::replace(&mut self.current_incarnation, current_incarnation)
             != current_incarnation

@@ -14,8 +14,8 @@ pub fn add_shard(set: &mut ShardSet, shard: u16) {
     }
 }
 
-/// The core that owns a shard while all cores are active. Ascending shards map to ascending cores, the order in which
-/// cross-core commands collect them.
+/// The core that owns a shard while all cores are active. Ascending shards map to ascending cores,
+/// the order in which cross-core commands collect them.
 pub fn home_of(shard: usize, shard_count: usize, cores: usize) -> u16 {
     (shard * cores / shard_count.max(cores).max(1)).min(cores - 1) as u16
 }

@@ -96,7 +96,7 @@ pub struct Core {
     /// Requests to all cores that await responses.
     pub(crate) fan_outs: FanOuts,
     pub(crate) deposition: Option<Box<Deposition>>,
-    reassignment: reassignment::Reassignment,
+    reassignment: reassignment::state::Reassignment,
 }
 
 /// What a core starts with, after recovery.
@@ -193,11 +193,6 @@ impl Core {
     pub fn order_growth(&mut self, request: &GrowthOrder) {
         let requester = Requester { core: self.context.id, ticket: self.context.next_ticket() };
         self.replication.growth.start_growth(&mut self.context, request, requester);
-    }
-
-    /// At core 0: tries to change the number of active cores, whatever the load. For simulations.
-    pub fn order_active_cores(&mut self, count: usize) {
-        reassignment::request(self, count);
     }
 
     /// Asks for commit notices from the start. For simulations.

@@ -193,7 +193,7 @@ pub enum Message {
     Reassignment(Box<ReassignmentMessage>),
     Backfill(Box<BackfillMessage>),
     Subscribers(LeaderEpoch, Box<SubscriberStep>),
-    /// The sender's log has entries of the receiver's shard after `covered`, from an earlier incarnation.
+    /// The sender once owned the receiver's shard, and its log has entries after `covered`.
     LogPinned {
         from: u16,
         shard: ShardId,

@@ -90,7 +90,7 @@ pub struct Replication {
     /// The state for running with a leader per shard.
     pub spread: Spread,
     pub(crate) split: split::state::SplitState,
-    pub(crate) reassignment: reassignment::ReassignmentState,
+    pub(crate) reassignment: reassignment::state::ReassignmentState,
     audience: Audience,
 }
 

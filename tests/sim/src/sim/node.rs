@@ -142,6 +142,9 @@ impl SimCore {
     }
 }
 
+/// What a start makes of a disk.
+type Started = (Vec<SimCore>, Option<Keys>, Option<CoreChanges>);
+
 /// A start was refused; the disk is as it was.
 pub struct RefusedStart {
     pub disk: Disk,
@@ -263,7 +266,7 @@ impl Node {
         rng: &mut Rng,
         (clock, peers, credential): (TurnClock, Known, Option<Credential>),
         shared: &Arc<SharedNode>,
-    ) -> Result<(Vec<SimCore>, Option<Keys>, Option<CoreChanges>), String> {
+    ) -> Result<Started, String> {
         let seeds = disk.hash_seeds.unwrap_or_else(|| std::array::from_fn(|_| rng.next_u64()));
         let hasher = Hasher64::new(seeds);
         let config = &crate::tiering::configure(config, features, disk, rng)?;

@@ -9,15 +9,13 @@
 
 mod demand;
 mod director;
+pub(super) mod state;
 mod switch;
-
-use std::collections::VecDeque;
 
 use base::limits::{CORE_LOAD_PERCENT_MIN, CORE_SATURATED_PERCENT, CORE_SATURATED_TURN_NS};
 use base::machine::io::{Input, Load, Machine};
 use base::placement::ActiveCores;
 use demand::Demand;
-use director::Director;
 use replication::link::frame::Received;
 
 use super::Core;
@@ -30,42 +28,10 @@ use crate::replica::lead::barrier::Reason;
 use crate::routes::client_move;
 use crate::routes::trip::state::Purpose;
 
-#[derive(Default)]
-pub(crate) struct Reassignment {
-    /// When `drive` is due. It runs in every turn of a change.
-    due_ns: Option<u64>,
-    /// The poll that this core has yet to answer, and whether it has worked since the last one.
-    poll: Option<u64>,
-    was_busy: bool,
-    /// The trips of the long jobs that ran when the change began. One of them may never end.
-    earlier_jobs: Vec<u64>,
-    awaited_shards: usize,
-    /// Messages that arrived while shards were awaited.
-    held_messages: VecDeque<Message>,
-    /// Results of background work, and the signal to stop, that arrived while the core was frozen.
-    held_inputs: Vec<Input<'static, Message, LogDone>>,
-    /// The number of active cores before the change.
-    earlier_count: usize,
-    /// The time and the count of turns at the last sample of the load, and whether that was at the
-    /// limit.
-    sampled: (u64, u64),
-    was_saturated: bool,
-    director: Director,
-}
-
-impl Reassignment {
-    /// Whether `drive` has work in this turn.
-    #[inline]
-    pub(super) fn is_due(&self, now_ns: u64) -> bool {
-        self.due_ns.is_some_and(|due_ns| now_ns >= due_ns)
-    }
-
-    pub(super) fn awaits_shards(&self) -> bool {
-        self.awaited_shards > 0
-    }
-
-    pub(super) fn wake_ns(&self) -> Option<u64> {
-        self.director.deadline_ns().or(self.due_ns.filter(|due_ns| *due_ns > 0))
+impl Core {
+    /// At core 0: tries to change the number of active cores, whatever the load. For simulations.
+    pub fn order_active_cores(&mut self, count: usize) {
+        request(self, count);
     }
 }
 
@@ -94,7 +60,7 @@ fn needs_all_cores(Core { context, cold, .. }: &Core) -> bool {
 }
 
 /// At the coordinator: begins a change, unless one is under way.
-pub(super) fn request(core: &mut Core, count: usize) {
+fn request(core: &mut Core, count: usize) {
     // The messages that end the previous change must be handled first.
     if !core.replication.reassignment.is_directing && core.replication.split.wake_ns.is_none() {
         core.reassignment.director.begin(&mut core.context, count);
