@@ -204,3 +204,24 @@ impl Leadership {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_core_that_may_get_shards_has_their_lease_until_it_reports_again() {
+        let mut leadership = Leadership::single(3);
+        let epoch = leadership.epoch;
+        let status =
+            |from, leased_until_ns| CoreStatus { from, epoch, ready: None, leased_until_ns };
+        leadership.on_core_status(status(1, 500));
+        leadership.on_core_status(status(2, u64::MAX));
+        leadership.limit_reported_leases(700);
+        // Core 1 has passed its shards to core 2.
+        leadership.on_core_status(status(1, u64::MAX));
+        assert_eq!(leadership.coordinator.others_leased_until_ns(epoch), 500);
+        leadership.limit_reported_leases(300);
+        assert_eq!(leadership.coordinator.others_leased_until_ns(epoch), 300);
+    }
+}
