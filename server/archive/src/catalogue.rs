@@ -238,6 +238,13 @@ impl Catalogue {
             && !self.bases.last().is_some_and(|base| self.damaged.contains(&base.name))
     }
 
+    /// Whether a shard's entry of the transaction that has logged the last cut is still missing. A
+    /// restore does not need those entries, which follow the cut.
+    pub fn lacks_part_of_cut(&self) -> bool {
+        let cut = self.current_cut().filter(|cut| !cut.is_spread);
+        cut.is_some_and(|cut| cut.indexes.iter().zip(&self.shards).any(|(at, it)| it.index <= *at))
+    }
+
     /// The ranges, without the cuts of damaged bases.
     pub fn restorable(&self) -> Vec<Range> {
         let mut ranges = self.ranges.clone();

@@ -341,14 +341,23 @@ impl Archiving {
     }
 
     /// Whether to take a cut. Unchanged data gets one a minute.
+    ///
+    /// A standalone server can split its shards at its next start only if the archive has all its
+    /// entries. So at a shutdown no idle cut follows the final one, and a final cut is repeated if
+    /// it was stored before every shard's part of it was decided.
     pub(crate) fn wants_cut(&mut self, changes: Option<u64>) -> bool {
         self.skipped_cuts += 1;
         let has_changed = changes.is_none() || changes != self.changes_at_last_cut;
         let stored = &self.figures.catalogue;
         let stored_ms = stored.last_cut.as_ref().map(|cut| cut.point.time_ms);
         let is_stored = stored.is_whole() && stored_ms == self.cut_time_ms;
-        self.is_up_to_date = !has_changed && is_stored && self.cuts_due_after_mark == 0;
-        has_changed || self.skipped_cuts >= ARCHIVE_IDLE_CUTS || self.awaits_cut()
+        let is_final = self.shutdowns.final_cut.is_some() && !self.has_peers;
+        let is_incomplete = has_changed || is_final && is_stored && stored.lacks_part_of_cut();
+        self.is_up_to_date = !is_incomplete && is_stored && self.cuts_due_after_mark == 0;
+        if is_final && self.is_up_to_date && self.marks.is_empty() {
+            return false;
+        }
+        is_incomplete || self.skipped_cuts >= ARCHIVE_IDLE_CUTS || self.awaits_cut()
     }
 
     pub(crate) fn on_cut(&mut self, context: &Context, changes: u64, time_ms: i64) {
@@ -657,7 +666,10 @@ fn has_filled_object(before: Written, after: Written, object_bytes: u64) -> bool
 
 #[cfg(test)]
 mod tests {
+    use archive::catalogue::{Cut, End, Point, Position, Range};
+
     use super::*;
+    use crate::checkpoint::shutdowns::FinalCut;
 
     #[test]
     fn only_a_full_log_object_exempts_a_base_from_yielding() {
@@ -665,5 +677,33 @@ mod tests {
         let after = |bytes: u64| Written { objects: 8, entry_bytes: 5_000 + bytes, ..before };
         assert!(!has_filled_object(before, after(999), 1_000));
         assert!(has_filled_object(before, after(1_000), 1_000));
+    }
+
+    /// A stopping standalone server whose cut after the entries 12 and 8 is stored.
+    fn after_final_cut(stored_indexes: [u64; 2]) -> Archiving {
+        let mut archiving =
+            Archiving { cut_time_ms: Some(0), changes_at_last_cut: Some(7), ..Default::default() };
+        archiving.shutdowns.final_cut = Some(FinalCut { deadline_ns: 0, errors_max: 0 });
+        let (point, stored) = (Point::default(), &mut archiving.figures.catalogue);
+        stored.shards = stored_indexes.map(|index| Position { index, last: (0, 0) }).into();
+        stored.ranges.push(Range { first: point, last: point, end: End::Open });
+        let (indexes, keys, mark) = (vec![12, 8], vec![0, 0], String::new());
+        stored.last_cut = Some(Cut { point, indexes, keys, mark, is_spread: false });
+        archiving
+    }
+
+    #[test]
+    fn final_cut_is_repeated_until_the_archive_has_its_entry_of_every_shard() {
+        let mut archiving = after_final_cut([13, 8]);
+        assert!(archiving.wants_cut(Some(7)) && !archiving.expedite());
+    }
+
+    #[test]
+    fn no_idle_cut_follows_the_final_one() {
+        let mut archiving = after_final_cut([13, 9]);
+        archiving.backup_need = Need::Cut;
+        for _ in 0..=ARCHIVE_IDLE_CUTS {
+            assert!(!archiving.wants_cut(Some(7)) && archiving.expedite());
+        }
     }
 }
