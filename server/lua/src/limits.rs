@@ -31,6 +31,10 @@ pub(crate) const IDLE_GARBAGE_BYTES_MAX: usize = 8 << 20;
 /// Capacity that the buffers for commands and replies keep between scripts.
 pub(crate) const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;
 
+/// Up to this many arguments are put into the previous script's KEYS and ARGV, which may have to
+/// grow. More get new tables of the right size.
+pub(crate) const REUSED_ARGUMENTS_MAX: usize = 32;
+
 /// Elements of a reply that are converted between polls of the host: about 0.3 ms.
 pub(crate) const ELEMENTS_PER_POLL: usize = 2048;
 

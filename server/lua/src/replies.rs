@@ -19,7 +19,7 @@ pub(crate) fn push_reply(
     rest: &mut &[u8],
     can_pause: bool,
 ) -> Result<At, Exit> {
-    let end = memchr::memchr(b'\r', rest).ok_or("the command has no reply")?;
+    let end = rest.iter().position(|byte| *byte == b'\r').ok_or("the command has no reply")?;
     let (kind, line) = (rest[0], &rest[1..end]);
     *rest = &rest[end + 2..];
     let count = || parse_i64(line).unwrap_or(0);
@@ -135,7 +135,8 @@ pub(crate) fn write_value(
         Value::Table => {
             frame.tick()?;
             let first_free = frame.stack.top() + 1;
-            if let Some(len) = plain_array_len(&mut frame.stack, at) {
+            // Looking for the seven fields that give a result another type would cost more.
+            if let Some(len) = dense_array_len(frame, at) {
                 write_array(frame, at, len, depth + 1, reply)?;
             } else if !write_scalar(&mut frame.stack, at, reply) {
                 write_aggregate(frame, at, depth + 1, reply)?;
@@ -145,21 +146,6 @@ pub(crate) fn write_value(
         _ => reply.null(),
     }
     frame.check_buffer(start, reply.position())
-}
-
-/// The length of a table whose keys are 1, 2 and so on. Such a table has none of the seven fields
-/// that give a result another type, and looking for those would cost more than this walk.
-fn plain_array_len(stack: &mut Stack<'_>, table: At) -> Option<usize> {
-    let (mut len, mut cursor) = (0, 0);
-    while let Some(key) = stack.push_next(table, &mut cursor) {
-        len += 1;
-        let is_next_index = stack.get(key) == Value::Number(len as f64);
-        stack.drop_from(key);
-        if !is_next_index {
-            return None;
-        }
-    }
-    Some(len)
 }
 
 /// Writes a table that stands for an error, a status or a single value of RESP3.
@@ -207,7 +193,7 @@ fn write_aggregate(
         if frame.stack.get(inner) != Value::Table {
             continue;
         }
-        match (has_values, shape_of(frame, inner).count) {
+        match (has_values, pair_count(frame, inner)) {
             (true, count) => reply.map(count),
             (false, count) => reply.set(count),
         }
@@ -268,27 +254,32 @@ pub(crate) fn write_elements(
     Ok(())
 }
 
-/// The keys of a table.
-pub(crate) struct Shape {
-    pub count: usize,
-    /// The highest key, if all keys are positive integers.
-    pub last_index: Option<usize>,
+/// The number of a table's keys and the highest of them, if all are positive integers.
+pub(crate) fn array_shape(frame: &mut Frame<'_>, table: At) -> Option<(usize, usize)> {
+    let (mut count, mut last_index, mut cursor) = (0, 0, 0);
+    while let Some(key) = frame.stack.push_next(table, &mut cursor) {
+        let index = frame.stack.get(key).as_index();
+        frame.stack.drop_from(key);
+        frame.spend(1);
+        last_index = index?.max(last_index);
+        count += 1;
+    }
+    Some((count, last_index))
 }
 
-pub(crate) fn shape_of(frame: &mut Frame<'_>, table: At) -> Shape {
-    let (mut shape, mut cursor) = (Shape { count: 0, last_index: Some(0) }, 0);
+/// The length of a table whose keys are 1, 2 and so on.
+pub(crate) fn dense_array_len(frame: &mut Frame<'_>, table: At) -> Option<usize> {
+    array_shape(frame, table).and_then(|(count, last_index)| (count == last_index).then_some(count))
+}
+
+pub(crate) fn pair_count(frame: &mut Frame<'_>, table: At) -> usize {
+    let (mut count, mut cursor) = (0, 0);
     while let Some(key) = frame.stack.push_next(table, &mut cursor) {
-        shape.count += 1;
-        shape.last_index = match frame.stack.get(key) {
-            Value::Number(index) if index >= 1.0 && index.fract() == 0.0 => {
-                shape.last_index.map(|last| last.max(index as usize))
-            }
-            _ => None,
-        };
         frame.stack.drop_from(key);
+        count += 1;
     }
-    frame.spend(shape.count as i32);
-    shape
+    frame.spend(count as i32);
+    count
 }
 
 pub(crate) fn trim_line_ends(mut text: &[u8]) -> &[u8] {

@@ -107,15 +107,7 @@ impl Sandbox {
         });
         run.callee = callee.clone();
         run.uses_fiber = false;
-        self.state.prepare(&mut run.thread, function, callee.is_function(), |stack| {
-            for range in [0..key_count, key_count..args.len()] {
-                let table = stack.push_table(range.len(), 0);
-                for (nth, at) in range.enumerate() {
-                    stack.push(Value::Bytes(args.at(at)));
-                    stack.set_element(table, nth + 1);
-                }
-            }
-        });
+        self.state.prepare(&mut run.thread, function, callee.is_function(), args, key_count);
         Some(run)
     }
 

@@ -33,6 +33,15 @@ pub(crate) enum Value<'a> {
     Other,
 }
 
+impl Value<'_> {
+    /// The value as an index of an array, if it is a positive integer.
+    pub(crate) fn as_index(self) -> Option<usize> {
+        let Value::Number(number) = self else { return None };
+        let index = number as i64;
+        (index >= 1 && index as f64 == number).then_some(index as usize)
+    }
+}
+
 /// Compiler output. Luau does not verify bytecode, so there is no other constructor.
 pub struct Bytecode(Vec<u8>);
 
@@ -115,10 +124,12 @@ impl<'a> Stack<'a> {
         if at > self.arguments { Value::Nil } else { self.read(at) }
     }
 
+    #[inline]
     pub(crate) fn get(&self, at: At) -> Value<'_> {
         self.read(at)
     }
 
+    #[inline(always)]
     fn read(&self, at: At) -> Value<'a> {
         let (lua, at) = (self.lua, self.index(at));
         // SAFETY: the index is valid. The two callers bound the life of a string by its slot's.
@@ -129,7 +140,7 @@ impl<'a> Stack<'a> {
                 ffi::LUA_TNUMBER => Value::Number(ffi::lua_tonumber(lua, at)),
                 ffi::LUA_TSTRING => {
                     let mut len = 0;
-                    let start = ffi::lua_tolstring(lua, at, &mut len);
+                    let start = ffi::lua_tolstringatom(lua, at, &mut len, ptr::null_mut());
                     Value::Bytes(std::slice::from_raw_parts(start.cast(), len))
                 }
                 ffi::LUA_TTABLE => Value::Table,
@@ -165,7 +176,7 @@ impl<'a> Stack<'a> {
     }
 
     /// [`Value::Table`] pushes a new, empty table.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, value: Value<'_>) -> At {
         let (lua, at) = (self.lua, self.grow(1));
         // SAFETY: there is room for one value, and a string is within Luau's bound.
@@ -200,6 +211,7 @@ impl<'a> Stack<'a> {
         unsafe { ffi::luau_load(self.lua, name.as_ptr(), code.as_ptr().cast(), code.len(), 0) };
     }
 
+    #[inline]
     pub(crate) fn push_element(&mut self, table: At, nth: usize) -> At {
         let (table, at) = (self.table(table), self.grow(1));
         // SAFETY: it is a table, and there is room for one value.
@@ -215,6 +227,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Pushes the next key and its value, and returns the key's position. A walk begins at 0.
+    #[inline]
     pub(crate) fn push_next(&mut self, table: At, cursor: &mut u32) -> Option<At> {
         let (table, key) = (self.table(table), self.grow(2) - 1);
         let from = c_int::try_from(*cursor).unwrap_or(c_int::MAX);
@@ -246,6 +259,17 @@ impl<'a> Stack<'a> {
         assert!(self.top > 0);
         // SAFETY: the value is there.
         unsafe { ffi::lua_ref(self.lua, -1) }
+    }
+
+    /// Removes the contents and the metatable of a table, which keeps its capacity.
+    pub(crate) fn clear_table(&mut self, table: At) {
+        self.push(Value::Nil);
+        let table = self.writable(table, 1);
+        // SAFETY: the table may be written, and nil is at the top.
+        unsafe {
+            ffi::lua_setmetatable(self.lua, table);
+            ffi::lua_cleartable(self.lua, table);
+        }
     }
 
     /// Moves the top value into a table.
@@ -282,9 +306,14 @@ impl<'a> Stack<'a> {
 
     /// Moves the key and the value at the top into a table.
     pub(crate) fn set_pair(&mut self, table: At) -> Result<(), &'static str> {
-        match self.get(self.top - 1) {
-            Value::Nil => return Err("table index is nil"),
-            Value::Number(number) if number.is_nan() => return Err("table index is NaN"),
+        let key = self.index(self.top - 1);
+        // SAFETY: the index is valid.
+        match unsafe { ffi::lua_type(self.lua, key) } {
+            ffi::LUA_TNIL => return Err("table index is nil"),
+            // SAFETY: as above.
+            ffi::LUA_TNUMBER if unsafe { ffi::lua_tonumber(self.lua, key) }.is_nan() => {
+                return Err("table index is NaN");
+            }
             _ => {}
         }
         let table = self.writable(table, 2);
@@ -323,7 +352,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Checks that the table is writable, and accounts for `popped` values about to be popped.
-    #[inline]
+    #[inline(always)]
     fn writable(&mut self, at: At, popped: At) -> c_int {
         assert!(self.top >= self.arguments + popped);
         self.top -= popped;

@@ -13,13 +13,14 @@ use std::ptr::{self, NonNull};
 
 use callbacks::{allocate, call_native, interrupt, resume_native};
 use corosensei::stack::DefaultStack;
+use engine::args::Args;
 use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX};
 use fiber::{Fiber, Suspender};
 use mlua_sys as ffi;
 
 use crate::functions::StepLimitedHost;
 use crate::host::{Host, Pace, Session};
-use crate::limits::{MEMORY_BYTES_MAX, TICKS_PER_QUESTION};
+use crate::limits::{MEMORY_BYTES_MAX, REUSED_ARGUMENTS_MAX, TICKS_PER_QUESTION};
 use crate::stack::{At, Bytecode, Stack, Value};
 
 /// A function of the libraries. It returns the number of its results.
@@ -58,9 +59,15 @@ impl Frame<'_> {
     }
 
     /// Fails if `bytes` more would exceed the script memory limit.
+    #[inline]
     pub(crate) fn check_room(&self, bytes: usize) -> Result<(), Exit> {
         let total = self.used_bytes().saturating_add(bytes);
-        match total <= self.shared.granted_bytes.get() || self.shared.grant_heap(self.host, total) {
+        if total <= self.shared.granted_bytes.get() { Ok(()) } else { self.request_room(total) }
+    }
+
+    #[cold]
+    fn request_room(&self, total_bytes: usize) -> Result<(), Exit> {
+        match self.shared.grant_heap(self.host, total_bytes) {
             true => Ok(()),
             false => Err("not enough memory".into()),
         }
@@ -84,16 +91,22 @@ impl Frame<'_> {
     }
 
     /// Pauses or stops if due, and checks memory. Call in every loop that a script can make long.
+    #[inline]
     pub(crate) fn tick(&mut self) -> Result<(), Exit> {
         if self.shared.is_poll_due() {
-            let can_pause = self.shared.is_on_fiber();
-            match self.shared.poll_host(self.host, can_pause) {
-                Pace::Stop => return Err(Exit::Stop),
-                Pace::Pause if can_pause => self.suspend()?,
-                Pace::Go | Pace::Pause => {}
-            }
+            self.poll_host()?;
         }
         self.check_room(0)
+    }
+
+    #[cold]
+    fn poll_host(&mut self) -> Result<(), Exit> {
+        let can_pause = self.shared.is_on_fiber();
+        match self.shared.poll_host(self.host, can_pause) {
+            Pace::Stop => Err(Exit::Stop),
+            Pace::Pause if can_pause => self.suspend(),
+            Pace::Go | Pace::Pause => Ok(()),
+        }
     }
 }
 
@@ -105,6 +118,9 @@ struct Shared {
     granted_bytes: Cell<usize>,
     /// Memory was refused in this time slice.
     is_out_of_memory: Cell<bool>,
+    /// The next script may use the tables KEYS and ARGV again. No paused script refers to them, and
+    /// they are still small: Luau has taken no memory from the allocator since they were made.
+    may_reuse_args: Cell<bool>,
     suspender: Cell<Option<Suspender>>,
     spare_stack: Cell<Option<DefaultStack>>,
     /// Lua code is running, not a native function, so allocations may fail.
@@ -187,7 +203,8 @@ pub(crate) enum Ending {
     Failed { line: Option<u32> },
 }
 
-const ARG_GLOBALS: [&CStr; 2] = [c"KEYS", c"ARGV"];
+/// The globals KEYS and ARGV, and the positions on the main stack that hold their values too.
+const ARG_GLOBALS: [(&CStr, At); 2] = [(c"KEYS", 1), (c"ARGV", 2)];
 const SCRIPT_NAME: &CStr = c"@user_script";
 const LIBRARY_NAME: &CStr = c"@user_function";
 
@@ -241,6 +258,7 @@ impl State {
             ffi::lua_setsafeenv(lua, ffi::LUA_GLOBALSINDEX, 1);
             let opener = Function::from_top(&mut Stack::new(lua));
             ffi::lua_settop(lua, 0);
+            ffi::lua_settop(lua, ARG_GLOBALS.len() as c_int);
             State { lua, shared, opener }
         }
     }
@@ -286,12 +304,10 @@ impl State {
     }
 
     pub(crate) fn load(&mut self, code: &Bytecode) -> Function {
+        // The loader binds the current values of globals into the code.
+        self.remove_arg_globals();
         // SAFETY: no script runs, and the value is taken from the stack again.
         unsafe {
-            // Set KEYS and ARGV to nil first: the loader binds the current values of globals into
-            // the code.
-            ffi::lua_settop(self.lua, 2);
-            self.set_arg_globals();
             Stack::new(self.lua).push_function(SCRIPT_NAME, code);
             Function(self.pop_to_registry())
         }
@@ -334,30 +350,49 @@ impl State {
             .for_each(|reference| self.release(reference));
     }
 
-    /// Makes a thread ready for a function. `push_args` pushes KEYS and ARGV, for globals or as
-    /// arguments. No other thread may run before this one is resumed.
+    /// Makes a thread ready for a function. The first `key_count` of `args` become KEYS and the
+    /// rest ARGV, as globals or as arguments. No other thread may run before this one is resumed.
     pub(crate) fn prepare(
         &mut self,
         thread: &mut Thread,
         function: &Function,
         as_arguments: bool,
-        push_args: impl FnOnce(&mut Stack<'_>),
+        args: Args<'_>,
+        key_count: usize,
     ) {
         let coroutine = self.coroutine(thread);
         assert!(thread.saved_args.is_none());
+        let reuses_tables = !as_arguments
+            && args.len() <= REUSED_ARGUMENTS_MAX
+            && self.shared().may_reuse_args.get();
         // SAFETY: no script runs, and the thread's stack is empty since its last end.
         unsafe {
             ffi::lua_setmemcat(coroutine, if as_arguments { FUNCTIONS_CATEGORY } else { 0 });
             ffi::lua_rawgeti_(coroutine, ffi::LUA_REGISTRYINDEX, function.0);
             let mut stack = Stack::new(self.lua);
-            push_args(&mut stack);
-            assert!(stack.top() == 2);
+            for ((_, global), range) in
+                ARG_GLOBALS.iter().zip([0..key_count, key_count..args.len()])
+            {
+                let table = match reuses_tables {
+                    true => {
+                        stack.clear_table(*global);
+                        *global
+                    }
+                    false => stack.push_table(range.len(), 0),
+                };
+                for (nth, at) in range.enumerate() {
+                    stack.push(Value::Bytes(args.at(at)));
+                    stack.set_element(table, nth + 1);
+                }
+            }
             if as_arguments {
                 ffi::lua_xmove(self.lua, coroutine, 2);
-                ffi::lua_settop(self.lua, 2);
                 thread.arguments = 2;
+                self.remove_arg_globals();
+            } else if !reuses_tables {
+                self.set_arg_globals();
+                self.shared().may_reuse_args.set(args.len() <= REUSED_ARGUMENTS_MAX);
             }
-            self.set_arg_globals();
         }
     }
 
@@ -365,10 +400,9 @@ impl State {
     pub(crate) fn prepare_library(&mut self, code: &Bytecode) -> Thread {
         let thread = Thread { arguments: 1, ..self.new_thread() };
         let coroutine = self.coroutine(&thread);
+        self.remove_arg_globals();
         // SAFETY: no script runs, and a new thread has room for two values.
         unsafe {
-            ffi::lua_settop(self.lua, 2);
-            self.set_arg_globals();
             ffi::lua_rawgeti_(coroutine, ffi::LUA_REGISTRYINDEX, self.opener.0);
             ffi::lua_setmemcat(coroutine, FUNCTIONS_CATEGORY);
             Stack::new(coroutine).push_function(LIBRARY_NAME, code);
@@ -412,10 +446,8 @@ impl State {
         // SAFETY: no script runs. A failed thread keeps its frames and its error until it is reset.
         unsafe {
             if status == ffi::LUA_BREAK {
-                thread.saved_args = Some(ARG_GLOBALS.map(|name| {
-                    ffi::lua_rawgetfield(lua, ffi::LUA_GLOBALSINDEX, name.as_ptr());
-                    self.pop_to_registry()
-                }));
+                thread.saved_args = Some(ARG_GLOBALS.map(|(_, at)| ffi::lua_ref(lua, at as c_int)));
+                shared.may_reuse_args.set(false);
                 return Resumed::Paused;
             }
             let ending = match status {
@@ -436,6 +468,7 @@ impl State {
             let mut frame = Frame { stack, session, host, name: c"", can_pause: false, shared };
             let ended = on_end(&mut frame, ending);
             if frame.session.paused_result.is_some() {
+                shared.may_reuse_args.set(false);
                 return Resumed::Paused;
             }
             ffi::lua_settop(coroutine, 0);
@@ -480,13 +513,28 @@ impl State {
         }
     }
 
+    fn remove_arg_globals(&self) {
+        // SAFETY: no script runs, and the main stack has room for two more values.
+        unsafe {
+            if ffi::lua_type(self.lua, 1) != ffi::LUA_TNIL {
+                ffi::lua_settop(self.lua, 2 * ARG_GLOBALS.len() as c_int);
+                self.set_arg_globals();
+            }
+        }
+    }
+
+    /// Makes the two values at the top of the main stack KEYS and ARGV.
+    ///
     /// # Safety
-    /// The main stack has two values.
+    /// The main stack has two values above the present KEYS and ARGV.
     unsafe fn set_arg_globals(&self) {
+        self.shared().may_reuse_args.set(false);
         // SAFETY: by the caller; the globals may be written meanwhile.
         unsafe {
             ffi::lua_setreadonly(self.lua, ffi::LUA_GLOBALSINDEX, 0);
-            for name in ARG_GLOBALS.iter().rev() {
+            for (name, at) in ARG_GLOBALS.into_iter().rev() {
+                ffi::lua_pushvalue(self.lua, -1);
+                ffi::lua_replace(self.lua, at as c_int);
                 ffi::lua_rawsetfield(self.lua, ffi::LUA_GLOBALSINDEX, name.as_ptr());
             }
             ffi::lua_setreadonly(self.lua, ffi::LUA_GLOBALSINDEX, 1);

@@ -88,6 +88,40 @@ fn paused_script_keeps_its_words_and_handlers() {
 }
 
 #[test]
+fn script_sees_nothing_of_the_previous_keys_and_arguments() {
+    let mut sandbox = Sandbox::default();
+    let source = "local seen = 0
+        for _, words in pairs({KEYS, ARGV}) do
+          for _ in pairs(words) do seen = seen + 1 end
+          seen = seen + (getmetatable(words) and 100 or 0)
+          setmetatable(words, {__metatable = 1}).field, words[#words + 1] = 1, 1
+        end
+        if ARGV[1] == 'pause' then redis.call('PING') end
+        return {seen, #ARGV, ARGV[1]}";
+    let function = sandbox.load(&Bytecode::compile(source.as_bytes()).unwrap());
+    let mut host = Impatient { questions_left: 300, has_paused: false };
+    let mut step = |sandbox: &mut Sandbox, place: &mut Option<Box<Run>>| {
+        let mut out = Vec::new();
+        sandbox.resume(place, &mut host, &mut Reply::new(&mut out, Protocol::Resp2));
+        String::from_utf8(out).unwrap()
+    };
+    let start = |sandbox: &mut Sandbox, word: &str, count: usize| {
+        let words = OwnedArgs::from_words(vec![word.as_bytes(); count]);
+        sandbox.start(&function, &Callee::Script(sha_of(b"")), words.as_args(), 1)
+    };
+    for count in [5, 3, 2, 40, 2, 9] {
+        let expected = |word| format!("*3\r\n:{count}\r\n:{count}\r\n$5\r\n{word}\r\n");
+        let mut paused = start(&mut sandbox, "pause", count);
+        assert_eq!(step(&mut sandbox, &mut paused), "");
+        for word in ["first", "again"] {
+            let mut place = start(&mut sandbox, word, count);
+            assert_eq!(step(&mut sandbox, &mut place), expected(word));
+        }
+        assert_eq!(step(&mut sandbox, &mut paused), expected("pause"));
+    }
+}
+
+#[test]
 fn endless_script_is_stopped_wherever_it_loops() {
     let mut sandbox = Sandbox::default();
     let common = "local function spin() while true do end end

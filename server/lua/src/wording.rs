@@ -14,7 +14,7 @@ pub(crate) fn with_number<R>(number: f64, digits: usize, consume: impl FnOnce(&s
     }
     // If the shortest form has no more digits than asked for, rounding gives exactly those.
     if (1e-4..1e14).contains(&number.abs()) && number.fract() != 0.0 {
-        let mut buffer = ryu::Buffer::new();
+        let mut buffer = zmij::Buffer::new();
         let shortest = buffer.format_finite(number);
         let significant = shortest.trim_start_matches(['-', '0', '.']);
         if significant.len() - usize::from(number.abs() >= 1.0) <= digits {

@@ -37,6 +37,7 @@ impl<'a> Frame<'a> {
         Ok(bytes)
     }
 
+    #[inline]
     pub(crate) fn append(&self, out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Exit> {
         self.check_room(out.len() + bytes.len())?;
         self.spend((bytes.len() / BYTES_PER_TICK) as i32);
@@ -45,6 +46,7 @@ impl<'a> Frame<'a> {
     }
 
     /// Pushes one result.
+    #[inline]
     pub(crate) fn return_value(&mut self, value: Value<'_>) -> Results {
         if let Value::Bytes(bytes) = value {
             self.check_room(bytes.len())?;

@@ -8,12 +8,22 @@ use super::arguments::{Functions, Results};
 use super::json_reader::{ARRAY_MARK, decode};
 use crate::host::JsonSettings;
 use crate::limits::DEPTH_MAX;
-use crate::replies::shape_of;
+use crate::replies::array_shape;
 use crate::stack::{At, Value};
 use crate::state::{Exit, Frame};
 use crate::wording::with_number;
 
 const INT_MAX: i64 = i32::MAX as i64;
+
+/// By byte: whether a string has an escape sequence for it.
+static IS_ESCAPED: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0);
+    while byte < 0x80 {
+        table[byte] = matches!(byte as u8, ..b' ' | b'"' | b'\\' | b'/' | 0x7f);
+        byte += 1;
+    }
+    table
+};
 
 pub(crate) static FUNCTIONS: Functions = &[
     (c"encode", encode),
@@ -112,9 +122,7 @@ fn write(frame: &mut Frame<'_>, at: At, depth: usize, out: &mut Vec<u8>) -> Resu
 
 fn write_string(frame: &Frame<'_>, mut rest: &[u8], out: &mut Vec<u8>) -> Result<(), Exit> {
     out.push(b'"');
-    while let Some(at) =
-        rest.iter().position(|byte| matches!(byte, ..b' ' | b'"' | b'\\' | b'/' | 0x7f))
-    {
+    while let Some(at) = rest.iter().position(|byte| IS_ESCAPED[usize::from(*byte)]) {
         frame.append(out, &rest[..at])?;
         frame.spend(1);
         let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
@@ -127,29 +135,30 @@ fn write_string(frame: &Frame<'_>, mut rest: &[u8], out: &mut Vec<u8>) -> Result
         rest = &rest[at + 1..];
     }
     frame.append(out, rest)?;
-    frame.append(out, b"\"")
+    out.push(b'"');
+    Ok(())
 }
 
 /// `None` for a table that becomes an object.
 fn array_len(frame: &mut Frame<'_>, table: At) -> Result<Option<usize>, Exit> {
-    let shape = shape_of(frame, table);
+    let Some((count, last_index)) = array_shape(frame, table) else { return Ok(None) };
     let JsonSettings { sparse_ratio, sparse_safe, converts_sparse, .. } = frame.session.json;
-    match shape.last_index {
-        Some(0) => Ok(frame.stack.push_metatable(table).and_then(|metatable| {
+    match last_index {
+        0 => Ok(frame.stack.push_metatable(table).and_then(|metatable| {
             let mark = frame.stack.push_field(metatable, ARRAY_MARK);
             let is_marked = frame.stack.get(mark) == Value::Boolean(true);
             frame.stack.drop_from(metatable);
             is_marked.then_some(0)
         })),
         // Redis's index overflows here, which makes tables by time or by id objects.
-        Some(last) if last > i32::MAX as usize => Ok(None),
-        Some(last) if sparse_ratio > 0 && last > sparse_safe.max(shape.count * sparse_ratio) => {
+        last if last > i32::MAX as usize => Ok(None),
+        last if sparse_ratio > 0 && last > sparse_safe.max(count * sparse_ratio) => {
             match converts_sparse {
                 0 => Err(encode_error(frame, table, "excessively sparse array")),
                 _ => Ok(None),
             }
         }
-        last => Ok(last),
+        last => Ok(Some(last)),
     }
 }
 
@@ -180,14 +189,15 @@ fn write_object(
     let (mut cursor, start) = (0, out.len());
     while let Some(key) = frame.stack.push_next(table, &mut cursor) {
         out.extend((out.len() > start).then_some(b','));
-        let quote = match frame.stack.get(key) {
-            Value::Bytes(_) => None,
-            Value::Number(_) => Some(b'"'),
+        match frame.stack.get(key) {
+            Value::Bytes(name) => write_string(frame, name, out)?,
+            Value::Number(_) => {
+                out.push(b'"');
+                write(frame, key, depth, out)?;
+                out.push(b'"');
+            }
             _ => return Err(encode_error(frame, key, "table key must be a number or string")),
-        };
-        out.extend(quote);
-        write(frame, key, depth, out)?;
-        out.extend(quote);
+        }
         out.push(b':');
         write(frame, key + 1, depth, out)?;
         frame.stack.drop_from(key);

@@ -98,10 +98,8 @@ impl<'a> Reader<'a> {
                 return Err(self.expected("object key string", &token));
             };
             frame.return_value(Value::Bytes(&key))?;
-            let value = match self.next() {
-                Token::Punct(b':') => self.next(),
-                other => return Err(self.expected("colon", &other)),
-            };
+            self.expect(b':', "colon")?;
+            let value = self.next();
             self.push_value(frame, value, depth)?;
             frame.stack.set_pair(table)?;
             fields += 1;
@@ -112,13 +110,38 @@ impl<'a> Reader<'a> {
     }
 
     fn next_member(&mut self, end: u8, wanted: &str) -> Result<Option<Token<'a>>, Exit> {
-        match self.next() {
-            Token::Punct(b',') => Ok(Some(self.next())),
-            Token::Punct(punct) if punct == end => Ok(None),
-            other => Err(self.expected(wanted, &other)),
+        match self.take(b',') {
+            true => Ok(Some(self.next())),
+            false => self.expect(end, wanted).map(|()| None),
         }
     }
 
+    #[inline]
+    fn expect(&mut self, punct: u8, wanted: &str) -> Result<(), Exit> {
+        if self.take(punct) {
+            return Ok(());
+        }
+        let found = self.next();
+        Err(self.expected(wanted, &found))
+    }
+
+    /// Consumes the next token if it is this punctuation.
+    #[inline]
+    fn take(&mut self, punct: u8) -> bool {
+        self.skip_space();
+        let is_next = self.text.get(self.at) == Some(&punct);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    #[inline]
+    fn skip_space(&mut self) {
+        while let Some(b' ' | b'\t' | b'\r' | b'\n') = self.text.get(self.at) {
+            self.at += 1;
+        }
+    }
+
+    #[cold]
     fn expected(&self, wanted: &str, found: &Token<'_>) -> Exit {
         let found = match found {
             Token::Punct(b'{') => "T_OBJ_BEGIN",
@@ -142,7 +165,7 @@ impl<'a> Reader<'a> {
     }
 
     fn next(&mut self) -> Token<'a> {
-        self.at += self.rest().iter().take_while(|byte| b" \t\r\n".contains(byte)).count();
+        self.skip_space();
         self.token_at = self.at;
         let (token, len) = match self.rest() {
             [] | [0, ..] => (Token::End, 0),
@@ -223,22 +246,23 @@ fn read_number(text: &[u8]) -> Option<(f64, usize)> {
     let digits =
         |at: usize| at + text[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
     let start = skip(0, b"+-");
-    let begins = |word: &&str| {
-        text[start..]
-            .get(..word.len())
-            .is_some_and(|head| head.eq_ignore_ascii_case(word.as_bytes()))
-    };
-    if begins(&"0x") && text.get(start + 2).is_some_and(u8::is_ascii_hexdigit) {
+    if let [b'0', b'x' | b'X', digit, ..] = text[start..]
+        && digit.is_ascii_hexdigit()
+    {
         let nibbles = text[start + 2..].iter().map_while(|digit| char::from(*digit).to_digit(16));
         let (magnitude, end) = nibbles.fold((0.0, start + 2), |(magnitude, end), nibble| {
             (magnitude * 16.0 + f64::from(nibble), end + 1)
         });
         return Some((if text[0] == b'-' { -magnitude } else { magnitude }, end));
     }
-    let end = match ["infinity", "inf", "nan"].into_iter().find(begins) {
-        Some(word) => start + word.len(),
-        None if text[0] == b'.' => return None,
-        None => {
+    let begins = |word: &&str| {
+        text[start..]
+            .get(..word.len())
+            .is_some_and(|head| head.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    let end = match text.get(start)? {
+        b'.' if start == 0 => return None,
+        b'.' | b'0'..=b'9' => {
             let end = digits(skip(digits(start), b"."));
             let exponent = skip(skip(end, b"eE"), b"+-");
             if skip(end, b"eE") > end && digits(exponent) > exponent {
@@ -247,6 +271,7 @@ fn read_number(text: &[u8]) -> Option<(f64, usize)> {
                 end
             }
         }
+        _ => start + ["infinity", "inf", "nan"].into_iter().find(begins)?.len(),
     };
     Some((std::str::from_utf8(&text[..end]).ok()?.parse().ok()?, end))
 }

@@ -2,7 +2,7 @@
 
 use super::arguments::{Functions, Results};
 use crate::limits::{DEPTH_MAX, RESULTS_MAX};
-use crate::replies::shape_of;
+use crate::replies::{dense_array_len, pair_count};
 use crate::stack::{At, Value};
 use crate::state::{Exit, Frame};
 
@@ -51,15 +51,16 @@ fn write_table(
     depth: usize,
     out: &mut Vec<u8>,
 ) -> Result<(), Exit> {
-    let shape = shape_of(frame, table);
-    let is_array = shape.last_index == Some(shape.count);
+    let array_len = dense_array_len(frame, table);
+    let is_array = array_len.is_some();
+    let count = array_len.unwrap_or_else(|| pair_count(frame, table));
     let (short, long) = if is_array { (0x90, 0xdc) } else { (0x80, 0xde) };
-    match shape.count {
-        count @ ..16 => out.push(short | count as u8),
-        count => write_sized(long, 1, count as u64, out),
+    match count {
+        ..16 => out.push(short | count as u8),
+        _ => write_sized(long, 1, count as u64, out),
     }
     let mut cursor = 0;
-    for nth in 1..=shape.count {
+    for nth in 1..=count {
         let first = match is_array {
             true => frame.stack.push_element(table, nth),
             false => frame.stack.push_next(table, &mut cursor).ok_or("the table has changed")?,

@@ -40,6 +40,7 @@ pub(super) unsafe extern "C" fn allocate(
             return ptr::null_mut();
         }
         shared.used_bytes.set(used_bytes);
+        shared.may_reuse_args.update(|may_reuse| may_reuse && new <= old);
         shared.spend((new.saturating_sub(1) / BYTES_PER_TICK) as i32);
         let moved = match (block.is_null(), new) {
             (true, 0) => return ptr::null_mut(),
