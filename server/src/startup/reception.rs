@@ -146,7 +146,10 @@ fn loading_reply(args: &[&[u8]], why: &str, role: &str, mode: &str, version: &st
         // The signal thread ends the process, which closes this connection.
         signals::ask_for_end();
     }
-    let is_setting = is(1, "setname") || is(1, "setinfo");
+    // Only with these options can a client cache values that it has not read here.
+    let tracks_others = (3..args.len()).any(|index| is(index, "bcast") || is(index, "redirect"));
+    let is_setting = ["setname", "setinfo", "no-evict", "no-touch"].iter().any(|name| is(1, name))
+        || is(1, "tracking") && !tracks_others;
     if is(0, "select") || is(0, "client") && is_setting {
         return "+OK".into();
     }
@@ -163,4 +166,23 @@ fn info(why: &str, role: &str, mode: &str, version: &str) -> String {
         progress::info(),
     );
     format!("${}\r\n{text}", text.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn starting_server_accepts_the_handshake_of_a_caching_library() {
+        let reply = |command: &str| {
+            let args = Vec::from_iter(command.split(' ').map(str::as_bytes));
+            loading_reply(&args, "data", "master", "standalone", "7.4.0")
+        };
+        for command in ["CLIENT TRACKING ON OPTIN", "client no-touch on", "CLIENT NO-EVICT ON"] {
+            assert_eq!(reply(command), "+OK", "{command}");
+        }
+        for command in ["CLIENT TRACKING ON BCAST", "CLIENT TRACKING ON REDIRECT 1", "GET a"] {
+            assert_eq!(reply(command), "-LOADING data", "{command}");
+        }
+    }
 }
