@@ -5,14 +5,19 @@ use super::publication::{HeldMessage, Publication};
 use super::replies::kept::Trace;
 
 impl Connection {
-    pub(crate) fn hold_message(&mut self, publication: Publication) {
+    /// `is_answered`: the message's command has its reply already, or gets none.
+    pub(crate) fn hold_message(&mut self, publication: Publication, is_answered: bool) {
         self.messages.bytes += publication.bytes();
         self.messages.queue.push_back(HeldMessage {
             publication,
+            has_slot: !is_answered,
             segment_count: self.replies.segment_counts().1,
             follows_silent_commands: !self.unreleased.is_empty(),
             number: self.replies.origin.count,
         });
+        if !is_answered {
+            self.replies.expect_receivers();
+        }
     }
 
     #[inline]
@@ -23,20 +28,21 @@ impl Connection {
         })
     }
 
-    /// Takes the first message if it is due. The caller must publish it.
-    pub(crate) fn take_due_message(&mut self) -> Option<Publication> {
-        if !self.has_due_message() {
+    /// Takes the first message if it is due. The caller must publish it, and answer its command.
+    pub(crate) fn take_due_message(&mut self, released: &[u64]) -> Option<HeldMessage> {
+        if self.messages.is_empty() {
             return None;
         }
-        let HeldMessage { publication, number, .. } = self.messages.queue.pop_front()?;
-        self.messages.bytes -= publication.bytes();
-        if self.messages.is_empty() {
-            self.messages.queue.shrink_to(IDLE_MESSAGES_MAX);
-        }
-        self.keep_trace_of(number, || Trace::Published);
-        Some(publication)
+        self.has_unreleased(released);
+        let message = self.has_due_message().then(|| self.messages.pop())??;
+        self.keep_trace_of(message.number, || Trace::Published);
+        Some(message)
     }
 }
 
-/// A client without messages keeps room for this many.
-const IDLE_MESSAGES_MAX: usize = 16;
+impl HeldMessage {
+    /// The position of the slot for its command's reply, if it has one.
+    pub(crate) fn slot(&self) -> Option<u64> {
+        self.has_slot.then_some(self.segment_count)
+    }
+}

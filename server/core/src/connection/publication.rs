@@ -64,8 +64,10 @@ const OVERHEAD_BYTES: usize = 256;
 
 /// A message that waits until its client's earlier writes are released.
 #[derive(Debug)]
-pub(super) struct HeldMessage {
-    pub(super) publication: Publication,
+pub(crate) struct HeldMessage {
+    pub(crate) publication: Publication,
+    /// Whether its command still awaits the number of receivers.
+    pub(super) has_slot: bool,
     /// The message is due once this many segments of replies have become ready.
     pub(super) segment_count: u64,
     /// Whether it also waits for commands that have no reply.
@@ -73,6 +75,9 @@ pub(super) struct HeldMessage {
     /// The number of its command on the connection.
     pub(super) number: u64,
 }
+
+/// A client without messages keeps room for this many.
+const IDLE_MESSAGES_MAX: usize = 16;
 
 /// A client's held messages, in the order of their commands.
 #[derive(Debug, Default)]
@@ -93,9 +98,12 @@ impl HeldMessages {
         self.bytes
     }
 
-    /// Returns the size of the messages that it has dropped.
-    pub(crate) fn clear(&mut self) -> usize {
-        self.queue = VecDeque::new();
-        std::mem::take(&mut self.bytes)
+    pub(crate) fn pop(&mut self) -> Option<HeldMessage> {
+        let message = self.queue.pop_front()?;
+        self.bytes -= message.publication.bytes();
+        if self.is_empty() {
+            self.queue.shrink_to(IDLE_MESSAGES_MAX);
+        }
+        Some(message)
     }
 }

@@ -11,6 +11,7 @@ use base::limits::{
     PIPELINE_GROWTH, UNSENT_REPLY_BYTES_MAX,
 };
 use engine::table::alloc_size;
+use smallvec::SmallVec;
 
 use std::ops::Range;
 
@@ -28,6 +29,8 @@ pub enum Hold {
     /// Until a cross-core or blocked command is answered under this ticket. `soon`: the
     /// answer depends only on the server's own work.
     Answer { ticket: u64, soon: bool },
+    /// Until a held message is published, which gives the number of its receivers.
+    Message,
     /// Waits only for earlier replies.
     Open,
 }
@@ -84,7 +87,7 @@ impl Segment {
 
     /// Whether this segment is a slot reserved for an answer.
     fn is_answer_slot(&self) -> bool {
-        matches!(self.hold, Hold::Answer { .. })
+        matches!(self.hold, Hold::Answer { .. } | Hold::Message)
             || !self.answer.is_empty()
             || !self.early_range.is_empty()
     }
@@ -331,12 +334,34 @@ impl Replies {
         if std::mem::take(&mut self.held[slot].is_forwarded) {
             self.record_answer((!brief).then_some(bytes.len()));
         }
-        let bytes = if self.held[slot].is_silent { b"" } else { bytes };
+        self.fill(slot, hold, if self.held[slot].is_silent { b"" } else { bytes });
+        true
+    }
+
+    /// Reserves a slot for the reply to a PUBLISH whose message is held.
+    pub(crate) fn expect_receivers(&mut self) {
+        self.push_segment(Hold::Message, self.held_buffer.len());
+    }
+
+    /// Fills such a slot. `segment_count` is the number of segments that had begun before it.
+    pub(crate) fn answer_receivers(&mut self, segment_count: u64, receivers: u64) {
+        let slot = (segment_count - self.popped_segments) as usize;
+        assert!(self.held[slot].hold == Hold::Message, "a held message keeps its slot");
+        let mut digits = itoa::Buffer::new();
+        let parts = [b":", digits.format(receivers).as_bytes(), b"\r\n"];
+        self.fill(
+            slot,
+            Hold::Open,
+            &SmallVec::<u8, 24>::from_iter(parts.into_iter().flatten().copied()),
+        );
+    }
+
+    #[inline]
+    fn fill(&mut self, slot: usize, hold: Hold, bytes: &[u8]) {
         if slot == 0 && hold == Hold::Open && self.shared_strings.is_none() {
             self.pop_segment();
             self.ready.extend_from_slice(bytes);
-            self.open(|_| 0);
-            return true;
+            return self.open(|_| 0);
         }
         self.early_bytes += bytes.len();
         let held = &mut self.held[slot];
@@ -351,7 +376,6 @@ impl Replies {
         if self.shared_strings.is_some() {
             self.open(|_| 0);
         }
-        true
     }
 
     /// The order in which to search slots for a ticket, given that each core answers in order.
@@ -378,7 +402,7 @@ impl Replies {
         while let Some(front) = self.held.front() {
             match front.hold {
                 Hold::Release { shard, index } if released(shard) < index => break,
-                Hold::Answer { .. } => break,
+                Hold::Answer { .. } | Hold::Message => break,
                 _ => self.pop_segment(),
             }
         }
@@ -489,7 +513,7 @@ impl Replies {
     pub(crate) fn fences(&self) -> impl Iterator<Item = (u16, u64)> {
         self.held.iter().filter_map(|held| match held.hold {
             Hold::Release { shard, index } => Some((shard, index)),
-            Hold::Answer { .. } | Hold::Open => None,
+            Hold::Answer { .. } | Hold::Message | Hold::Open => None,
         })
     }
 

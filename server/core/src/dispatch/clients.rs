@@ -408,7 +408,7 @@ impl Core {
         let Some(mut connection) = self.clients.connections.take(conn) else {
             return self.on_upstream_ended(conn);
         };
-        self.pubsub.publish_due(&mut self.context, &mut connection);
+        self.pubsub.publish_due(&mut self.context, &self.store, &mut connection);
         let is_away = matches!(connection.waiting, Waiting::Delegation | Waiting::Scatter { .. });
         if !is_away && connection.messages.is_empty() {
             return self.close_at_once(connection);

@@ -54,6 +54,15 @@ impl Core {
     ) {
         let Core { context, store, replication, waiting, pubsub, fan_outs, .. } = self;
         let (name, epoch) = (spec.name, replication.leadership.epoch().0);
+        // A client's earlier messages go to those who were subscribed before its next command.
+        if !connection.messages.is_empty()
+            && (spec.is_subscribe() || spec.is(Property::KillsClients))
+        {
+            pubsub.publish_due(context, store, connection);
+            if !connection.messages.is_empty() && !in_exec {
+                return waiting.enter(connection, Waiting::for_release(args));
+            }
+        }
         match command {
             Command::Ping => ping(connection, args),
             Command::Echo => connection.reply(|reply| reply.bulk(args.at(1))),
@@ -131,11 +140,6 @@ impl Core {
         let Core { context, store, waiting, pubsub, fan_outs, replication, .. } = self;
         let (shards, epoch) = (&mut store.shards, replication.leadership.epoch().0);
         if spec.is_subscribe() {
-            // A client must not receive what it has published before it subscribed.
-            pubsub.publish_due(context, connection);
-            if !connection.messages.is_empty() && !in_exec {
-                return waiting.enter(connection, Waiting::for_release(args));
-            }
             let (update, output) = pubsub.subscribe(context, connection, (spec, epoch), args);
             pubsub.update_proxied_classes(context, shards, connection);
             fan_outs.reply_after_broadcast(context, waiting, connection, update, output);

@@ -40,15 +40,13 @@ impl Pubsub {
             return waiting.enter(connection, Waiting::for_release(args));
         }
         let publication = Publication::from_command(spec, args);
-        let count = if must_hold {
-            let count = self.count_receivers(publication.kind, publication.channel());
-            self.hold(connection, publication);
-            count
+        if must_hold {
+            self.hold(connection, publication, connection.is_silent());
         } else {
             connection.keep_trace(|| Trace::Published);
-            self.publish_for(context, connection, publication)
-        };
-        connection.reply(|reply| reply.integer(count as i64));
+            let count = self.publish_for(context, connection, publication);
+            connection.reply(|reply| reply.integer(count as i64));
+        }
         self.pace_publisher(waiting, connection);
     }
 
@@ -87,7 +85,7 @@ impl Pubsub {
         let must_hold = self.must_hold(context, store, connection);
         for publication in std::mem::take(&mut self.transaction_messages) {
             if must_hold {
-                self.hold(connection, publication);
+                self.hold(connection, publication, true);
             } else {
                 connection.keep_trace(|| Trace::Published);
                 self.publish_for(context, connection, publication);
@@ -108,18 +106,23 @@ impl Pubsub {
         store: &Store,
         connection: &mut Connection,
     ) -> bool {
-        let has_unreleased = connection.has_unreleased(&store.released);
-        self.publish_due(context, connection);
-        has_unreleased && !Fault::HeardUnreleased.is_injected()
+        self.publish_due(context, store, connection);
+        connection.has_unreleased(&store.released) && !Fault::HeardUnreleased.is_injected()
     }
 
-    /// Keeps a message until all replies that the client is owed so far are ready.
-    pub(crate) fn hold(&mut self, connection: &mut Connection, publication: Publication) {
+    /// Keeps a message until all replies that the client is owed so far are ready. Unless its
+    /// command `is_answered`, the receivers are counted then.
+    pub(crate) fn hold(
+        &mut self,
+        connection: &mut Connection,
+        publication: Publication,
+        is_answered: bool,
+    ) {
         self.held_bytes += publication.bytes();
         if !std::mem::replace(&mut connection.messages.is_listed, true) {
             self.holders.push(connection.id);
         }
-        connection.hold_message(publication);
+        connection.hold_message(publication, is_answered);
     }
 
     /// Whether a client's next commands may run before its messages are delivered.
@@ -160,13 +163,10 @@ impl Pubsub {
         let mut holders = std::mem::take(&mut self.holders);
         holders.retain(|conn| {
             let Some(connection) = clients.connections.get_mut(*conn) else { return false };
-            if !connection.messages.is_empty() {
-                connection.has_unreleased(&store.released);
-                self.publish_due(context, connection);
-            }
+            let has_published = self.publish_due(context, store, connection);
             let holds_more = !connection.messages.is_empty();
             connection.messages.is_listed = holds_more;
-            if connection.is_dropped && !holds_more {
+            if has_published || connection.is_dropped && !holds_more {
                 clients.mark_dirty(*conn);
             }
             holds_more
@@ -174,17 +174,34 @@ impl Pubsub {
         self.holders = holders;
     }
 
-    /// Publishes those of a client's held messages that no longer wait for anything.
-    pub(crate) fn publish_due(&mut self, context: &mut Context, connection: &mut Connection) {
-        while let Some(publication) = connection.take_due_message() {
-            self.held_bytes -= publication.bytes();
-            self.publish_for(context, connection, publication);
+    /// Publishes those of a client's held messages that no longer wait for anything. Returns
+    /// whether there were any.
+    pub(crate) fn publish_due(
+        &mut self,
+        context: &mut Context,
+        store: &Store,
+        connection: &mut Connection,
+    ) -> bool {
+        let held_bytes = self.held_bytes;
+        while let Some(message) = connection.take_due_message(&store.released) {
+            let slot = message.slot();
+            self.held_bytes -= message.publication.bytes();
+            let count = self.publish_for(context, connection, message.publication);
+            if let Some(slot) = slot {
+                connection.replies.answer_receivers(slot, count);
+            }
         }
+        self.held_bytes < held_bytes
     }
 
-    /// Drops a client's held messages, since the writes before them may be lost.
+    /// Drops a client's held messages, since the writes before them may be lost. Nobody gets them.
     pub(crate) fn drop_held(&mut self, connection: &mut Connection) {
-        self.held_bytes -= connection.messages.clear();
+        while let Some(message) = connection.messages.pop() {
+            self.held_bytes -= message.publication.bytes();
+            if let Some(slot) = message.slot() {
+                connection.replies.answer_receivers(slot, 0);
+            }
+        }
     }
 
     /// Returns the number of matching subscriptions on this node.

@@ -66,6 +66,33 @@ fn a_client_does_not_receive_what_it_published_before_it_subscribed() {
 }
 
 #[test]
+fn publish_counts_those_who_get_its_held_message() {
+    let cases = [(1, "UNSUBSCRIBE a", 0), (2, "SUBSCRIBE a", 2)];
+    for (cores, writes) in [(1, "SET NEAR v"), (2, "SET FAR v"), (2, "MSET NEAR v FAR v")] {
+        for (client, change, count) in cases {
+            let driver = &mut start(cores.into(), 3);
+            send(driver, 0, &format!("{writes}; PUBLISH a held"));
+            assert_eq!(run_without_disk(driver, cores), 2);
+            send(driver, client, change);
+            (0..200).for_each(|turn| _ = driver.turn(turn % cores));
+            driver.settle();
+            let received = [1, 2].map(|it| driver.text(it).matches("held").count());
+            assert_eq!(received.iter().sum::<usize>(), count, "{writes}; {change}");
+            assert_eq!(driver.text(0), format!("+OK\r\n:{count}\r\n"), "{writes}; {change}");
+        }
+    }
+}
+
+#[test]
+fn client_kill_does_not_overtake_a_message_of_its_connection() {
+    for writes in ["SET NEAR v", "SET FAR v", "MSET NEAR v FAR v"] {
+        let replies =
+            run(&mut start(2, 2), 0, &format!("{writes}; PUBLISH a x; CLIENT KILL TYPE pubsub"));
+        assert_eq!(replies, "+OK :1 :1 ", "{writes}");
+    }
+}
+
+#[test]
 fn a_message_waits_for_writes_that_have_no_reply() {
     let driver = &mut start(1, 3);
     send(driver, 0, "CLIENT REPLY OFF; SET NEAR v; PUBLISH a 1; SET NEAR w; PUBLISH a 2");

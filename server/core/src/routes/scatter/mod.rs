@@ -153,7 +153,7 @@ fn resume_client(
         sent.layout.steps[batch.steps.clone()].iter().filter(|it| it.merge == Merge::Publish)
     {
         let args = sent.scatter.args.get(step.arg_range.0, step.arg_range.1);
-        pubsub.hold(connection, Publication::from_command(step.spec, args));
+        pubsub.hold(connection, Publication::from_command(step.spec, args), true);
     }
 }
 
@@ -269,6 +269,8 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
         } else {
             resume_client(&mut core.pubsub, &mut connection, &sent, batch);
         }
+        // The messages must find the subscribers that were just counted.
+        core.pubsub.publish_due(&mut core.context, &core.store, &mut connection);
         if connection.query.is_empty() {
             connection.replies.end_pipeline();
         }
