@@ -211,8 +211,12 @@ listed_enum! {
         /// A borrowed shard returns to its owner without the tracked reads and changes made
         /// meanwhile.
         NoticesLeftAbroad,
-        /// A follower keeps a tracking client whose leader is gone.
+        /// A tracking client keeps its cache although its leader is gone.
         CacheOutlivesLeader,
+        /// The next leader does not learn that CLIENT CACHING applies to a command that is resent.
+        CachingForgotten,
+        /// A PUBLISH is sent again although subscribers have moved from the leader that had it.
+        PublishedTwice,
         /// Replies leave although the lease has ended since their commands ran.
         RepliesUnleased,
         /// A deposed leader keeps its uncommitted effects.

@@ -326,16 +326,16 @@ pub(crate) fn flags_of(connection: &Connection) -> String {
         matches!(connection.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. });
     let (tracking, tunnel) = (connection.listening.tracking(), connection.tunnel.as_ref());
     let blocked = blocked || tunnel.is_some_and(|it| it.queue.is_blocked());
-    let upstream = tunnel.map(|it| it.observer).unwrap_or_default();
+    let tracking = tracking.or(tunnel.and_then(|it| it.observer.tracking.as_ref()));
     let is_broadcast = tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast);
     let flags = [
         (connection.monitors(), 'O'),
         (connection.is_subscribed(), 'P'),
         (connection.transaction.is_some() && !blocked, 'x'),
         (blocked, 'b'),
-        (tracking.is_some() || upstream.is_tracking, 't'),
+        (tracking.is_some(), 't'),
         (connection.listening.is_redirect_broken, 'R'),
-        (is_broadcast || upstream.is_tracking && upstream.is_broadcast, 'B'),
+        (is_broadcast, 'B'),
         (connection.peer == base::config::unix_socket::ADDRESS, 'U'),
         (connection.reads_replica, 'r'),
         (connection.no_evict, 'e'),

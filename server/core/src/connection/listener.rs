@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
+use base::limits::{TRACKING_PREFIX_BYTES_MAX, TRACKING_PREFIXES_MAX};
 use base::machine::io::ConnId;
+use engine::args::Args;
 use engine::classes::Classes;
+use engine::command::parse::integer;
+use engine::error::{CommandError, CommandResult, SYNTAX, c_text};
 use engine::keyspace::notices::Client;
 
 use super::subscriptions::Name;
@@ -77,6 +81,12 @@ impl ObserverState {
         self.listener.is_some() || self.is_target || self.awaits_target
     }
 
+    /// Whether the client cannot follow a leader change, since nothing can say what it has missed.
+    pub(crate) fn ends_with_leader(&self) -> bool {
+        let is_redirected = self.tracking().is_some_and(|tracking| tracking.redirect.is_some());
+        is_redirected || self.monitors() || self.is_target || self.awaits_target
+    }
+
     /// As CLIENT GETREDIR answers.
     pub(crate) fn redirect_id(&self) -> i64 {
         self.tracking().map_or(-1, |tracking| tracking.redirect.map_or(0, |(id, _)| id as i64))
@@ -100,4 +110,101 @@ pub fn client_at(core: u16, ConnId { index, generation }: ConnId) -> Client {
 
 pub(crate) fn conn_of(Client { index, generation, .. }: Client) -> ConnId {
     ConnId { index, generation }
+}
+
+#[derive(Default)]
+struct Options<'a> {
+    redirect: Option<u64>,
+    broadcast: bool,
+    opt_in: bool,
+    opt_out: bool,
+    no_loop: bool,
+    prefixes: Vec<&'a [u8]>,
+}
+
+/// Parses CLIENT TRACKING. Returns the new options, which are `None` for OFF, and the id after
+/// REDIRECT.
+pub(crate) fn parse_tracking(
+    args: Args<'_>,
+    old: Option<&Tracking>,
+) -> Result<(Option<Tracking>, Option<u64>), CommandError> {
+    let (mut options, mut remaining_args) = (Options::default(), args.iter_from(3));
+    while let Some(option) = remaining_args.next() {
+        match option.to_ascii_lowercase().as_slice() {
+            b"bcast" => options.broadcast = true,
+            b"optin" => options.opt_in = true,
+            b"optout" => options.opt_out = true,
+            b"noloop" => options.no_loop = true,
+            b"prefix" => options.prefixes.push(remaining_args.next().ok_or(SYNTAX)?),
+            b"redirect" => {
+                let id = integer(remaining_args.next().ok_or(SYNTAX)?)?;
+                if options.redirect.replace(id as u64).is_some() {
+                    let error = "ERR A client can only redirect to a single other client";
+                    return Err(CommandError::new(error));
+                }
+            }
+            _ => return Err(SYNTAX),
+        }
+    }
+    if !args.is(2, "on") {
+        return args.is(2, "off").then_some((None, None)).ok_or(SYNTAX);
+    }
+    let mode = options.mode(old.map(|old| old.mode)).map_err(CommandError::new)?;
+    let mut prefixes = old.map(|old| old.prefixes.clone()).unwrap_or_default();
+    check_prefixes(&prefixes, &options.prefixes)?;
+    if options.broadcast && options.prefixes.is_empty() {
+        options.prefixes.push(b"");
+    }
+    prefixes.extend(options.prefixes.into_iter().map(Name::from));
+    prefixes.sort();
+    prefixes.dedup();
+    let tracking = Tracking { mode, no_loop: options.no_loop, redirect: None, prefixes };
+    Ok((Some(tracking), options.redirect))
+}
+
+impl Options<'_> {
+    fn mode(&self, old: Option<Mode>) -> Result<Mode, &'static str> {
+        if !self.broadcast && !self.prefixes.is_empty() {
+            return Err("ERR PREFIX option requires BCAST mode to be enabled");
+        }
+        if old.is_some_and(|old| (old == Mode::Broadcast) != self.broadcast) {
+            return Err("ERR You can't switch BCAST mode on/off before disabling tracking for \
+                        this client, and then re-enabling it with a different mode.");
+        }
+        match (self.opt_in, self.opt_out) {
+            (false, false) if self.broadcast => Ok(Mode::Broadcast),
+            _ if self.broadcast => Err("ERR OPTIN and OPTOUT are not compatible with BCAST"),
+            (false, false) => Ok(Mode::Default),
+            (true, true) => Err("ERR You can't specify both OPTIN mode and OPTOUT mode"),
+            (true, false) if old != Some(Mode::OptOut) => Ok(Mode::OptIn),
+            (false, true) if old != Some(Mode::OptIn) => Ok(Mode::OptOut),
+            _ => Err("ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this \
+                      client, and then re-enabling it with a different mode."),
+        }
+    }
+}
+
+fn check_prefixes(old: &[Name], new: &[&[u8]]) -> CommandResult {
+    let old = || old.iter().map(|prefix| (&**prefix, "an existing"));
+    let given = |first| new[first..].iter().map(|prefix| (*prefix, "another provided"));
+    let bytes: usize = old().chain(given(0)).map(|(prefix, _)| prefix.len()).sum();
+    let count = old().len() + new.len();
+    if count > TRACKING_PREFIXES_MAX || bytes > TRACKING_PREFIX_BYTES_MAX {
+        return Err(CommandError::from_text(format!(
+            "ERR a client has at most {TRACKING_PREFIXES_MAX} prefixes of \
+             {TRACKING_PREFIX_BYTES_MAX} bytes together, and this one would have {count} of {bytes}"
+        )));
+    }
+    for (index, prefix) in new.iter().enumerate() {
+        let mut others = old().chain(given(index + 1));
+        let overlap =
+            others.find(|(other, _)| other.starts_with(prefix) || prefix.starts_with(other));
+        if let Some((other, kind)) = overlap {
+            let middle = format!("' overlaps with {kind} prefix '");
+            let end = b"'. Prefixes for a single client must not overlap.";
+            let parts = [b"ERR Prefix '", c_text(prefix), middle.as_bytes(), c_text(other), end];
+            return Err(CommandError::from_text(parts.concat()));
+        }
+    }
+    Ok(())
 }

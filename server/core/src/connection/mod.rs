@@ -396,16 +396,10 @@ impl Connection {
         self.subscribed_upstream || self.listens_upstream()
     }
 
-    /// Whether its subscriptions at this node can move to the next leader. Tracking cannot.
-    pub(crate) fn can_move_subscriptions(&self) -> bool {
-        let observer = &self.listening;
-        let observes = observer.tracking().is_some()
-            || observer.monitors()
-            || observer.is_target
-            || observer.awaits_target;
-        self.subscriptions.is_some()
-            && self.pieces.is_none()
-            && !(observes || self.is_sentinel || self.closing)
+    /// Whether its subscriptions and its tracking at this node can move to the next leader.
+    pub(crate) fn can_listen_elsewhere(&self) -> bool {
+        self.pieces.is_none()
+            && !(self.listening.ends_with_leader() || self.is_sentinel || self.closing)
     }
 
     /// Whether it has sent MONITOR, here or to the leader.

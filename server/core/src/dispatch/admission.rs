@@ -29,7 +29,6 @@ use crate::admin::permissions::{is_permitted, needs_user};
 use crate::admin::sentinel;
 use crate::clients::reserve;
 use crate::connection::order::Proof;
-use crate::connection::tunnel::words::RESUBSCRIBE;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -89,10 +88,10 @@ impl Core {
     pub(super) fn check_and_admit(&mut self, connection: &mut Connection, args: Args<'_>) {
         let spec = match self.validate_command(connection, args) {
             Ok(spec) => spec,
-            Err(_) if session::is_inner(connection, args) && args.at(0) == RESUBSCRIBE => {
-                return subscribers::resubscribe(self, connection, args);
-            }
             Err(_) if session::is_inner(connection, args) => {
+                if subscribers::obey(self, connection, args) {
+                    return;
+                }
                 // An internal proxy command. Its output must follow the replies to any replayed
                 // commands that are already queued for the next leader.
                 let context = &self.context;

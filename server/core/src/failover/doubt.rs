@@ -19,6 +19,7 @@ use crate::metrics::counters::Counter;
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::routes::tunnel::state::Tunnels;
+use crate::routes::tunnel::upstream::empty_cache;
 
 /// The election timeouts that a client waits for: more than a failover with two elections takes.
 const FAILOVER_TIMEOUTS: u64 = 5;
@@ -144,21 +145,17 @@ impl Tunnels {
         }
     }
 
-    /// Handles the loss of a connection that the leader did not close with a final message.
+    /// Handles the loss of a connection that the leader did not close with a final message. A
+    /// client that must be disconnected for its subscriptions first gets the replies of its writes.
     pub(crate) fn lose_upstream(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
     ) {
-        let is_listening = connection.subscribed_upstream || connection.listens_upstream();
         let Some(tunnel) = &mut connection.tunnel else { return };
         let has_writes = tunnel.queue.is_under_way() && !tunnel.queue.may_repeat();
-        if !has_writes
-            || is_listening
-            || tunnel.observer.any()
-            || Fault::TunnelRepeats.is_injected()
-        {
+        if !has_writes || Fault::TunnelRepeats.is_injected() {
             return self.disconnect_upstream(context, waiting, connection, false);
         }
         let knowable = tunnel.ledger.as_mut().ok_or(DoubtCause::OldVersion).and_then(|ledger| {
@@ -170,6 +167,7 @@ impl Tunnels {
         self.close_upstream(&tunnel.upstream, &mut context.outputs);
         tunnel.reset_upstream();
         self.dirty.push(connection.id);
+        empty_cache(connection);
     }
 
     /// Disconnects a client that has waited too long for the outcome of its commands.

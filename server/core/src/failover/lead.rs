@@ -185,8 +185,8 @@ impl Core {
         }
     }
 
-    /// Moves subscribers to the next leader where possible. Disconnects the other subscribers and
-    /// all tracking clients, so that they know that they may have missed messages.
+    /// Moves subscribers and tracking clients to the next leader where possible. Disconnects the
+    /// others, so that they know that they may have missed messages.
     pub(crate) fn disconnect_subscribers(&mut self) {
         let direct_clients = self
             .clients

@@ -84,7 +84,7 @@ fn write_push(connection: &mut Connection, recipient: Client, body: PushBody) {
 }
 
 /// A RESP2 client gets invalidations only as a subscribed REDIRECT target.
-fn write_invalidation(connection: &mut Connection, keys: Option<&[Name]>) {
+pub(crate) fn write_invalidation(connection: &mut Connection, keys: Option<&[Name]>) {
     let protocol = connection.protocol;
     let is_redirected = connection.listening.is_target && connection.is_subscribed();
     let header: &[&[u8]] = match protocol {

@@ -41,8 +41,23 @@ const ROUND: [(&str, &str); 22] = [
     ("INCR @c", "#"),
 ];
 
+/// The round of a connection that an application shares for writes, messages and cached reads.
+const SHARED_ROUND: [(&str, &str); 10] = [
+    ("INCR @a", "#"),
+    ("PUBLISH @news #", "0"),
+    ("INCR @b", "#"),
+    ("GET @a", "#"),
+    ("PUBLISH @news #", "0"),
+    ("MULTI", "OK"),
+    ("PUBLISH @news #", "QUEUED"),
+    ("EXEC", "[0]"),
+    ("EVAL return(redis.call('incr',KEYS[1])) 1 @s", "#"),
+    ("GET @b", "#"),
+];
+
 struct Writer {
     client: usize,
+    round: &'static [(&'static str, &'static str)],
     /// The most commands in flight.
     depth: usize,
     sent_count: usize,
@@ -62,19 +77,19 @@ pub(super) fn flat(reply: &Reply) -> String {
 impl Writer {
     fn new(world: &mut World, machine: usize, depth: usize) -> Writer {
         let (client, expected) = (world.open_client(machine), VecDeque::new());
-        Writer { client, depth, sent_count: 0, expected }
+        Writer { client, round: &ROUND, depth, sent_count: 0, expected }
     }
 
     fn send(&mut self, world: &mut World, rng: &mut Rng) -> Result<(), String> {
         let room = (self.depth - self.expected.len()) as u64;
         let mut commands = Vec::new();
         for _ in 0..rng.below(room + 1) {
-            let round = 1 + self.sent_count / ROUND.len();
+            let round = 1 + self.sent_count / self.round.len();
             let fill = |text: &str| {
                 let text = text.replace('@', &format!("{}:", self.client));
                 text.replace('#', &round.to_string()).replace('$', &(2 * round).to_string())
             };
-            let (command, reply) = ROUND[self.sent_count % ROUND.len()];
+            let (command, reply) = self.round[self.sent_count % self.round.len()];
             commands.push(fill(command));
             self.expected.push_back((fill(command), fill(reply)));
             self.sent_count += 1;
@@ -87,6 +102,9 @@ impl Writer {
 
     fn receive(&mut self, world: &mut World) -> Result<(), String> {
         while let Some(reply) = world.take_reply(self.client)?.as_ref().map(flat) {
+            if reply.starts_with("[invalidate ") {
+                continue;
+            }
             let (command, expected) = self.expected.pop_front().ok_or("a reply too many")?;
             if reply != expected {
                 return Err(format!("a wrong reply: {command} gets {reply}, not {expected}"));
@@ -133,10 +151,23 @@ fn start(seed: u64, nodes: u64) -> Result<World, String> {
 
 /// The leader of five nodes is lost twice. Its clients at three nodes remain.
 fn lose_leaders(seed: u64) -> Result<(), String> {
+    lose_leaders_under(seed, &ROUND, &[])
+}
+
+/// Each writer sends the commands of `setup` first.
+fn lose_leaders_under(
+    seed: u64,
+    round: &'static [(&str, &str)],
+    setup: &[&str],
+) -> Result<(), String> {
     let (mut world, rng) = (start(seed, 5)?, &mut Rng::new(seed));
     let mut writers = Vec::new();
     for machine in 0..5 {
-        writers.extend([1, 4, 40].map(|depth| Writer::new(&mut world, machine, depth)));
+        for depth in [1, 4, 40] {
+            let writer = Writer { round, ..Writer::new(&mut world, machine, depth) };
+            setup.iter().try_for_each(|it| world.run_command(writer.client, it).map(drop))?;
+            writers.push(writer);
+        }
     }
     for _ in 0..2 {
         let ns = 5 * MS + rng.below(10 * MS);
@@ -167,6 +198,41 @@ fn finish_rounds(world: &mut World, writers: &mut [Writer], rng: &mut Rng) -> Re
 #[test]
 fn writers_at_survivors_get_exact_replies_through_two_failovers() {
     on_seeds(48, lose_leaders).unwrap();
+}
+
+#[test]
+fn publishers_at_survivors_get_exact_replies_through_two_failovers() {
+    on_seeds(24, |seed| lose_leaders_under(seed, &SHARED_ROUND, &[])).unwrap();
+}
+
+#[test]
+fn tracking_clients_at_survivors_get_exact_replies_through_two_failovers() {
+    const SETUP: [&str; 2] = ["HELLO 3", "CLIENT TRACKING ON"];
+    on_seeds(24, |seed| lose_leaders_under(seed, &SHARED_ROUND, &SETUP)).unwrap();
+}
+
+/// A library sends everything again that has no reply when its connection closes.
+#[test]
+fn subscriber_is_disconnected_only_after_the_replies_to_its_writes() {
+    let scene = |seed| {
+        let (mut world, rng) = (start(seed, 3)?, &mut Rng::new(seed));
+        let first = leader(&world);
+        let [subscriber, reader] = [(); 2].map(|()| world.open_client(others(first)[0]));
+        world.run_command(subscriber, "HELLO 3")?;
+        world.run_command(subscriber, "SUBSCRIBE news")?;
+        for _ in 0..20 {
+            world.send_commands(subscriber, "INCR n; INCR n")?;
+            world.pass_time(rng.below(MS / 2))?;
+        }
+        world.stop(first, rng.below(2) == 0, 3_600_000 * MS);
+        world.run_until(TIMEOUT_NS, "a disconnect", |it| it.clients[subscriber].wire.is_none())?;
+        let answered = std::iter::from_fn(|| world.take_reply(subscriber).ok()?).count();
+        match flat(&world.run_command(reader, "INCRBY n 0")?) {
+            counter if counter == answered.to_string() => Ok(()),
+            counter => Err(format!("{counter} writes have run, and {answered} have a reply")),
+        }
+    };
+    on_seeds(16, scene).unwrap();
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests that tracking clients and monitors are disconnected when the leader is lost.
+//! Tests tracking clients and monitors when the leader changes or is lost.
 
 use harness::cases::{converse, hear};
 use harness::{Client, Cluster};
@@ -15,7 +15,7 @@ fn cache_at(cluster: &Cluster, place: usize) -> [Client; 2] {
 }
 
 #[test]
-fn handover_disconnects_caches_at_all_nodes() {
+fn handover_disconnects_redirected_caches_at_all_nodes() {
     let (cluster, leader, follower) = start();
     let mut caches = [0, 1, 2].map(|place| cache_at(&cluster, place));
     let mut former = client(&cluster, follower);
@@ -29,9 +29,31 @@ fn handover_disconnects_caches_at_all_nodes() {
     converse(&mut former, "GET a => 1");
 }
 
+#[test]
+fn tracking_client_stays_through_a_handover_and_a_failover() {
+    let (mut cluster, leader, _) = start();
+    let mut caches = [0, 1, 2].map(|place| client(&cluster, place));
+    converse(&mut caches[0], "SET a 1");
+    caches.iter_mut().for_each(|it| converse(it, "HELLO 3; CLIENT TRACKING ON; GET a => 1"));
+    cluster.hand_over(leader, "FAILOVER").unwrap();
+    for cache in &mut caches {
+        hear(cache, "invalidate nil");
+        converse(cache, "GET a => 1");
+    }
+    let lost = cluster.leader().unwrap();
+    cluster.kill(lost).unwrap();
+    let mut writer = client(&cluster, cluster.leader().unwrap());
+    for (place, cache) in caches.iter_mut().enumerate().filter(|(place, _)| *place != lost) {
+        hear(cache, "invalidate nil");
+        converse(cache, &format!("GET b{place} => nil"));
+        converse(&mut writer, &format!("SET b{place} 1 => OK"));
+        hear(cache, &format!("invalidate b{place}"));
+    }
+}
+
 /// The others might have elected a new leader behind a partition.
 #[test]
-fn follower_without_a_leader_disconnects_caches() {
+fn follower_without_a_leader_disconnects_redirected_caches() {
     let (mut cluster, leader, follower) = start();
     let mut cache = cache_at(&cluster, follower);
     cluster.kill((follower + 1) % 3).unwrap();

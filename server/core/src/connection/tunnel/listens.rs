@@ -6,11 +6,16 @@ use engine::args::Args;
 use engine::command::call::Run;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
+use faults::Fault;
 
-#[derive(Clone, Copy, Debug, Default)]
+use super::words::{TRACK, write_command};
+use crate::connection::listener::{Mode, Tracking, parse_tracking};
+
+#[derive(Debug, Default)]
 pub struct UpstreamObserver {
-    pub(crate) is_tracking: bool,
-    pub(crate) is_broadcast: bool,
+    /// The options of CLIENT TRACKING ON, without its REDIRECT.
+    pub(crate) tracking: Option<Tracking>,
+    pub(crate) is_redirected: bool,
     pub monitors: bool,
     /// The leader has reported that invalidations are redirected to this client.
     pub is_target: bool,
@@ -19,8 +24,18 @@ pub struct UpstreamObserver {
 }
 
 impl UpstreamObserver {
-    pub fn any(self) -> bool {
-        self.is_tracking || self.monitors || self.is_target
+    pub fn any(&self) -> bool {
+        self.tracking.is_some() || self.monitors || self.is_target
+    }
+
+    /// Whether the client must be disconnected if its connection to the leader ends. Plain tracking
+    /// can begin again, because one invalidation tells the client of all that it may have missed.
+    pub(crate) fn is_bound(&self) -> bool {
+        self.is_redirected || self.monitors || self.is_target
+    }
+
+    pub(crate) fn is_broadcast(&self) -> bool {
+        self.tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast)
     }
 
     /// Whether a command must be recorded after its reply, and not when it is sent.
@@ -29,26 +44,33 @@ impl UpstreamObserver {
             && (spec.is(Property::Monitors) || spec.is(Property::SetsTracking))
     }
 
-    /// Records a proxied command. One queued in MULTI may never run, so it switches nothing off.
-    pub fn note(&mut self, spec: &CommandSpec, args: Args<'_>, is_queued: bool) {
-        self.is_caching_given &= spec.keeps_caching();
-        match spec.properties {
-            properties if properties.has(Property::Monitors) => self.monitors |= !is_queued,
-            properties if properties.has(Property::SetsCaching) => {
-                self.is_caching_given = !is_queued
-            }
-            properties if properties.has(Property::SetsTracking) && args.is(2, "on") => {
-                self.is_tracking = true;
-                self.is_broadcast = (3..args.len()).any(|index| args.is(index, "bcast"));
-            }
-            properties
-                if properties.has(Property::SetsTracking)
-                    && args.is(2, "off")
-                    && args.len() == 3 =>
-            {
-                self.is_tracking &= is_queued
-            }
-            _ => {}
+    /// Records a proxied command.
+    pub fn note(&mut self, spec: &CommandSpec, args: Args<'_>) {
+        self.is_caching_given =
+            spec.is(Property::SetsCaching) || self.is_caching_given && spec.keeps_caching();
+        self.monitors |= spec.is(Property::Monitors);
+        if spec.is(Property::SetsTracking)
+            && let Ok((tracking, redirect)) = parse_tracking(args, self.tracking.as_ref())
+        {
+            self.is_redirected = tracking.is_some() && redirect.is_some();
+            self.tracking = tracking;
         }
+    }
+
+    /// Encodes the command that turns tracking on at another leader. `is_caching_given`: CLIENT
+    /// CACHING applies to the command that follows it.
+    pub(super) fn write_tracking(&self, out: &mut Vec<u8>, is_caching_given: bool) {
+        let Some(tracking) = &self.tracking else { return };
+        let is_caching_given = is_caching_given && !Fault::CachingForgotten.is_injected();
+        let mut words: Vec<&[u8]> = vec![TRACK, if is_caching_given { b"1" } else { b"0" }, b"on"];
+        words.extend(match tracking.mode {
+            Mode::Default => None,
+            Mode::OptIn => Some(&b"optin"[..]),
+            Mode::OptOut => Some(&b"optout"[..]),
+            Mode::Broadcast => Some(&b"bcast"[..]),
+        });
+        words.extend(tracking.no_loop.then_some(&b"noloop"[..]));
+        words.extend(tracking.prefixes.iter().flat_map(|prefix| [&b"prefix"[..], prefix]));
+        write_command(out, words.into_iter());
     }
 }

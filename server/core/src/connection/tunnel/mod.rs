@@ -20,7 +20,7 @@ use replication::link::LinkError;
 use replication::link::hello::Hello;
 use replication::link::proof::{Caller, Step};
 use scanner::Scanner;
-use words::RESOLVED_LETTER;
+use words::{AGAIN, RESOLVED_LETTER, write_command};
 
 #[derive(Debug, Default)]
 pub struct Tunnel {
@@ -79,9 +79,21 @@ impl Tunnel {
         }
     }
 
-    /// Whether a connection to the leader is needed.
+    /// Whether a connection to the leader is needed. A client with BCAST may fill its cache through
+    /// other connections, so it needs invalidations even while it sends nothing.
     pub(crate) fn has_work(&self) -> bool {
-        !self.queue.is_empty() || !self.resubscription.is_empty()
+        !self.queue.is_empty() || !self.resubscription.is_empty() || self.observer.is_broadcast()
+    }
+
+    /// Encodes what the next leader must know before the queued commands, apart from the session.
+    pub(crate) fn write_resumption(&self, out: &mut Vec<u8>) {
+        let is_caching_given = self.queue.follows_caching();
+        self.observer
+            .write_tracking(out, is_caching_given.unwrap_or(self.observer.is_caching_given));
+        out.extend_from_slice(&self.resubscription);
+        if self.queue.repeats_publication() {
+            write_command(out, [AGAIN].into_iter());
+        }
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -42,7 +42,13 @@ pub struct ProxiedCommand {
     pub harmless: bool,
     /// The command acts only through the log, which then has its outcome (ADR 112).
     pub(crate) is_logged: bool,
-    /// The leaders that were lost while they had this command.
+    /// The command publishes, and changes nothing else. It is sent again after an election.
+    pub(crate) publishes: bool,
+    /// CLIENT CACHING applies to this command.
+    pub(crate) follows_caching: bool,
+    /// An earlier leader may have run the command.
+    pub(crate) is_repeated: bool,
+    /// The leaders that were lost while they had this command, if it is costly.
     pub(crate) loss_count: u8,
     /// A read, which might overload the leader.
     pub reads: bool,
@@ -64,6 +70,14 @@ pub struct ProxiedCommand {
     pub(crate) bytes: usize,
     pub(crate) session_bytes: usize,
     pub(crate) replies_to_skip: usize,
+}
+
+impl ProxiedCommand {
+    fn error(&self, text: &str) -> Vec<u8> {
+        let mut out = Vec::new();
+        Reply::new(&mut out, self.protocol).error(text);
+        out
+    }
 }
 
 #[derive(Debug, Default)]
@@ -134,6 +148,15 @@ impl Queue {
         self.binds_connection()
             || changes
                 .any(|it| find_command(it.as_args()).is_ok_and(UpstreamObserver::awaits_reply_to))
+    }
+
+    /// Whether CLIENT CACHING applies to the first command, if there is one.
+    pub(crate) fn follows_caching(&self) -> Option<bool> {
+        self.commands.front().map(|first| first.follows_caching)
+    }
+
+    pub(crate) fn repeats_publication(&self) -> bool {
+        self.commands.iter().any(|item| item.publishes && item.is_repeated)
     }
 
     pub(crate) fn has_blocking(&self) -> bool {
@@ -297,9 +320,11 @@ impl Queue {
         !self.results.is_error() && self.commands.front().is_some_and(|first| first.is_logged)
     }
 
-    /// Records that the client has seen output of the first command.
-    pub(crate) fn note_begun(&mut self) {
-        self.has_partial_reply = true;
+    /// Records a push. It may be one of a subscription's confirmations, which a retry must not
+    /// duplicate.
+    pub(crate) fn note_push(&mut self) {
+        self.has_partial_reply |=
+            self.commands.front().is_some_and(|it| it.kind == Kind::Subscribe);
     }
 
     /// Handles the end of a reply. Returns the session changes that have run.
@@ -356,44 +381,51 @@ impl Queue {
     }
 
     /// Counts the loss of a leader against the commands in flight, which have changed nothing.
-    /// A command that is given up becomes a no-op that keeps its error in reply order.
+    /// A command that is given up keeps its error in reply order.
     pub(crate) fn count_loss(&mut self) {
-        let (text, sent) = (std::mem::take(&mut self.buffer), self.sent);
+        self.substitute(|item| {
+            let is_costly = (item.reads || item.is_logged) && !item.is_cheap && !item.blocking;
+            item.loss_count += u8::from(is_costly);
+            item.is_repeated = true;
+            (item.loss_count >= LOSSES_MAX).then(|| item.error(NOT_RETRIED))
+        });
+    }
+
+    /// Calls `reply_of` for each command in flight, in order. A command for which it has a reply
+    /// becomes a no-op with that reply. The queue must be rewound afterwards.
+    fn substitute(&mut self, mut reply_of: impl FnMut(&mut ProxiedCommand) -> Option<Vec<u8>>) {
+        let (text, sent) = (std::mem::take(&mut self.buffer), std::mem::take(&mut self.sent));
         let mut start = std::mem::take(&mut self.answered);
         for item in &mut self.commands {
-            let is_costly = (item.reads || item.is_logged) && !item.is_cheap && !item.blocking;
-            item.loss_count += u8::from(start < sent && is_costly);
-            let should_fail = item.loss_count >= LOSSES_MAX;
-            let encoded = &text[start..start + item.bytes];
+            let (encoded, offset) = (&text[start..start + item.bytes], self.buffer.len());
+            let is_in_flight = start < sent && item.bytes > 0;
             start += item.bytes;
-            if !should_fail {
+            if let Some(reply) = is_in_flight.then(|| reply_of(item)).flatten() {
+                let (name, kind) = match item.kind {
+                    Kind::Exec | Kind::Unwatch => (&b"UNWATCH"[..], Kind::Unwatch),
+                    kind => (&b"PING"[..], kind),
+                };
+                self.buffer.extend_from_slice(&encoded[..item.session_bytes]);
+                write_command(&mut self.buffer, [name].into_iter());
+                self.logged_count -= usize::from(item.is_logged);
+                let shown = if item.silent { Box::default() } else { reply.into() };
+                *item = ProxiedCommand {
+                    kind,
+                    silent: item.silent,
+                    harmless: true,
+                    protocol: item.protocol,
+                    local_reply: item.local_reply.take().or(Some(shown)),
+                    bytes: self.buffer.len() - offset,
+                    session_bytes: item.session_bytes,
+                    ..ProxiedCommand::default()
+                };
+            } else {
                 self.buffer.extend_from_slice(encoded);
-                continue;
             }
-            let (substitute, kind) = match item.kind {
-                Kind::Exec => (&b"UNWATCH"[..], Kind::Unwatch),
-                kind => (&b"PING"[..], kind),
-            };
-            let offset = self.buffer.len();
-            self.buffer.extend_from_slice(&encoded[..item.session_bytes]);
-            write_command(&mut self.buffer, [substitute].into_iter());
-            let mut local_reply = Vec::new();
-            self.logged_count -= usize::from(item.is_logged);
-            if !item.silent {
-                Reply::new(&mut local_reply, item.protocol).error(NOT_RETRIED);
+            if is_in_flight {
+                self.sent = self.buffer.len();
             }
-            *item = ProxiedCommand {
-                kind,
-                silent: item.silent,
-                harmless: true,
-                protocol: item.protocol,
-                local_reply: Some(local_reply.into()),
-                bytes: self.buffer.len() - offset,
-                session_bytes: item.session_bytes,
-                ..ProxiedCommand::default()
-            };
         }
-        self.sent = 0;
     }
 
     /// Prepares to resend all commands to a new leader. They must be unexecuted or safe to repeat.

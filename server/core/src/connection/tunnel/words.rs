@@ -8,6 +8,8 @@
 //! | `\0origin id term` | numbers the next commands, and binds them to a term of shard 0 |
 //! | `\0keep 1` or `0` | whether to log the replies of commands that change nothing |
 //! | `\0resubscribe term kind more name…` | restores subscriptions that left the leader of `term` |
+//! | `\0track caching on option…` | restores CLIENT TRACKING; `caching` is 1 after CLIENT CACHING |
+//! | `\0again` | a PUBLISH follows that an earlier leader may have delivered |
 //!
 //! ADR 112 explains `\0origin` and `\0keep`.
 //!
@@ -21,7 +23,7 @@
 //! The user's name and generation follow the flags, except for an unrestricted `default` user.
 //!
 //! These commands have no reply. When the follower itself becomes the leader, it replays its
-//! clients' queued commands as local input, using `\0resubscribe` and:
+//! clients' queued commands as local input, using the last three of those and:
 //!
 //! | command | meaning |
 //! | --- | --- |
@@ -80,6 +82,8 @@ pub(crate) const ORIGIN: &[u8] = b"\0origin";
 pub(crate) const KEEP: &[u8] = b"\0keep";
 pub(crate) const SESSION: &[u8] = b"\0session";
 pub(crate) const RESUBSCRIBE: &[u8] = b"\0resubscribe";
+pub(crate) const TRACK: &[u8] = b"\0track";
+pub(crate) const AGAIN: &[u8] = b"\0again";
 pub(crate) const MODE: &[u8] = b"\0mode";
 pub(crate) const SAY: &[u8] = b"\0say";
 pub(crate) const END: &[u8] = b"\0end";

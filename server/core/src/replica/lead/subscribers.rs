@@ -74,6 +74,12 @@ impl Replication {
         self.handover.subscribers.accepted == Some((self.leadership.epoch, term))
     }
 
+    /// Whether this node leads, and all subscribers have subscribed here, not at an earlier leader.
+    pub(crate) fn has_only_own_subscribers(&self) -> bool {
+        let epoch = self.leadership.epoch;
+        epoch.is_primary() && epoch != self.handover.subscribers.held_epoch
+    }
+
     /// Reports that a client has all its subscriptions again.
     pub(crate) fn report_subscriber(&self, context: &mut Context) {
         send(context, COORDINATOR, self.leadership.epoch, SubscriberStep::Arrived);

@@ -64,6 +64,7 @@ impl Tunnels {
             silent: connection.is_silent(),
             harmless: is_repeatable(spec),
             is_logged: !is_repeatable(spec) && acts_through_log(spec),
+            publishes: publishes(spec),
             reads: shows_data(spec),
             is_cheap: spec.has(FAST),
             blocking: spec.has(BLOCKING),
@@ -76,7 +77,7 @@ impl Tunnels {
             write_command(text, args.iter_from(0))
         });
         if let Some(tunnel) = connection.tunnel.as_mut().filter(|_| !is_observer_change) {
-            tunnel.observer.note(spec, args, false);
+            tunnel.observer.note(spec, args);
         }
         // This node checks later commands against the client's subscriptions and rights.
         if (is_observer_change || spec.is_subscribe() || spec.has(SYSTEM)) && !connection.closing {
@@ -98,7 +99,7 @@ impl Tunnels {
         context: &mut Context,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
-        proxied: ProxiedCommand,
+        mut proxied: ProxiedCommand,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         if !(proxied.silent && proxied.harmless || Fault::LeaderReplyForgotten.is_injected()) {
@@ -121,6 +122,7 @@ impl Tunnels {
                 session = Some(current_session);
             }
         }
+        proxied.follows_caching = tunnel.observer.is_caching_given;
         tunnel.queue.push(proxied, session.as_deref(), write);
         context.counters.add(Counter::Tunnelled, 1);
         if !std::mem::replace(&mut tunnel.is_scheduled, true) {
@@ -195,6 +197,10 @@ pub(crate) fn is_repeatable(spec: &CommandSpec) -> bool {
 /// Whether a command has no effect unless its log entry is committed.
 pub(crate) fn acts_through_log(spec: &CommandSpec) -> bool {
     spec.is_script() || matches!(spec.run, Run::Engine(_)) && !spec.has(SYSTEM)
+}
+
+pub(super) fn publishes(spec: &CommandSpec) -> bool {
+    matches!(spec.run, Run::Server(ServerCommand::Publish))
 }
 
 pub(super) fn shows_data(spec: &CommandSpec) -> bool {

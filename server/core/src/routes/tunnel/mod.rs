@@ -38,8 +38,8 @@ use replication::link::LinkError;
 use replication::link::channel::Channel;
 
 use self::follower::{
-    acts_through_log, affects_tracking, execution_site, is_repeatable, refuse_in_transaction,
-    shows_data,
+    acts_through_log, affects_tracking, execution_site, is_repeatable, publishes,
+    refuse_in_transaction, shows_data,
 };
 use self::redirect::redirect_to_leader;
 use self::session::session_of;
@@ -284,8 +284,6 @@ impl Core {
         let specs = || transaction.specs.iter().copied();
         let harmless = specs().all(is_repeatable);
         // A transaction's messages are published only after its commit.
-        let publishes =
-            |spec: &CommandSpec| matches!(spec.run, Run::Server(ServerCommand::Publish));
         let is_logged = specs().any(|it| !is_repeatable(it) && acts_through_log(it))
             && specs().all(|it| is_repeatable(it) || acts_through_log(it) || publishes(it));
         let proxied = ProxiedCommand {
@@ -293,6 +291,7 @@ impl Core {
             silent: connection.is_silent(),
             harmless,
             is_logged,
+            publishes: !harmless && specs().all(|it| is_repeatable(it) || publishes(it)),
             reads: specs().any(shows_data),
             is_cheap: specs().all(|spec| spec.has(FAST)),
             hidden: 1 + commands.len(),
@@ -337,7 +336,7 @@ impl Core {
                     self.run_server_command(connection, server, spec, args, true);
                     connection.replies.discard_from(start);
                 }
-                (_, Some(tunnel)) => tunnel.observer.note(spec, args, false),
+                (_, Some(tunnel)) => tunnel.observer.note(spec, args),
                 (_, None) => {}
             }
         }

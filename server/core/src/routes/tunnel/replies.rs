@@ -66,7 +66,7 @@ impl Tunnels {
             write_client(&mut preface, connection, context.now);
             let Some(tunnel) = &mut connection.tunnel else { return };
             preface.extend_from_slice(tunnel.queue.session());
-            preface.extend_from_slice(&tunnel.resubscription);
+            tunnel.write_resumption(&mut preface);
             tunnel.preface = preface;
         }
         while !bytes.is_empty() && self.read_next_item(context, waiting, connection, &mut bytes) {}
@@ -111,8 +111,7 @@ impl Tunnels {
                 out.append(&mut std::mem::take(&mut tunnel.partial_value));
                 out.extend_from_slice(chunk);
                 if !connection.subscribed_upstream {
-                    // This may be one of several confirmations, which a retry must not duplicate.
-                    tunnel.queue.note_begun();
+                    tunnel.queue.note_push();
                 }
             }
             ScanResult::Inner(None) => {}

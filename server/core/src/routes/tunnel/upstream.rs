@@ -28,6 +28,7 @@ use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
 use crate::mesh::lead::SilentLeader;
+use crate::pubsub::pushes::write_invalidation;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 
@@ -155,7 +156,11 @@ impl Tunnels {
         tunnel.waits_since_ns = None;
         tunnel.expired_bytes_in = Some(connection.bytes_in);
         tunnel.resubscription = Vec::new();
+        let misses_invalidations = tunnel.observer.is_broadcast();
         fail_proxied_commands(context, connection, NO_LEADER_ERROR);
+        if misses_invalidations {
+            return self.close_after_replies(context, waiting, connection);
+        }
         // Abandon a handshake that is still pending, so that it can be retried.
         self.disconnect_upstream(context, waiting, connection, true);
     }
@@ -180,7 +185,7 @@ impl Tunnels {
         }
         let Some(tunnel) = &mut connection.tunnel else { return false };
         // The new leader waits an election timeout for a subscriber, whose backlog comes first.
-        let wait_ns = match connection.subscribed_upstream && !tunnel.observer.any() {
+        let wait_ns = match connection.subscribed_upstream && !tunnel.observer.is_bound() {
             true => TUNNEL_FAREWELL_NS_MAX.max(context.config.election_timeout_ns()),
             false => TUNNEL_FAREWELL_NS_MAX,
         };
@@ -229,9 +234,10 @@ impl Tunnels {
             return;
         }
         tunnel.queue.shorten_wait(context.now.mono_ns);
-        let has_work = tunnel.has_work();
-        let mut replay = std::mem::take(&mut tunnel.resubscription);
-        connection.replies.allows_backlog = !replay.is_empty();
+        let mut replay = Vec::new();
+        tunnel.write_resumption(&mut replay);
+        let has_work = tunnel.has_work() || !replay.is_empty();
+        connection.replies.allows_backlog = !tunnel.resubscription.is_empty();
         replay.append(&mut tunnel.queue.unroll());
         connection.subscribed_upstream = false;
         let next = match std::mem::take(&mut connection.waiting) {
@@ -316,12 +322,12 @@ impl Tunnels {
         let has_in_flight = tunnel.queue.is_under_way();
         let is_outcome_known =
             known_not_run || !has_in_flight || Fault::TunnelRepeats.is_injected();
-        let had_pushes = tunnel.observer.any() && tunnel.node().is_some();
+        let had_replies = tunnel.node().is_some() || tunnel.in_doubt_since_ns().is_some();
         tunnel.reset_upstream();
         self.end_ledger(tunnel);
         let has_lost_subscriptions =
             connection.subscribed_upstream && tunnel.resubscription.is_empty();
-        if has_lost_subscriptions || had_pushes && !Fault::CacheOutlivesLeader.is_injected() {
+        if has_lost_subscriptions || tunnel.observer.is_bound() {
             tracing::info!(
                 client = %connection.peer,
                 "subscriber disconnected: the leader changed"
@@ -337,6 +343,9 @@ impl Tunnels {
         }
         connection.watch_lost |= tunnel.queue.rewind();
         tunnel.schedule_retry(context.now.mono_ns);
+        if had_replies {
+            empty_cache(connection);
+        }
     }
 
     /// RESET: ends the client's subscriptions at the leader. No command may be in flight.
@@ -373,10 +382,18 @@ impl Tunnels {
     }
 }
 
+/// Tells a tracking client that no leader knows what it has cached. Call this only between replies.
+pub(crate) fn empty_cache(connection: &mut Connection) {
+    let is_tracking = connection.tunnel.as_ref().is_some_and(|it| it.observer.tracking.is_some());
+    if is_tracking && !connection.ended && !Fault::CacheOutlivesLeader.is_injected() {
+        write_invalidation(connection, None);
+    }
+}
+
 /// Whether the connected node still owes replies, or may yet send the client's subscriptions.
 fn awaits_old_leader(connection: &Connection) -> bool {
     connection.tunnel.as_ref().is_some_and(|tunnel| {
-        let is_subscriber = connection.subscribed_upstream && !tunnel.observer.any();
+        let is_subscriber = connection.subscribed_upstream && !tunnel.observer.is_bound();
         tunnel.queue.is_under_way() || is_subscriber && tunnel.node().is_some()
     })
 }

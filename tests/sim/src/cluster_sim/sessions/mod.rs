@@ -53,7 +53,8 @@ pub(super) struct Session {
     reference_conn: ConnId,
     pipelines_left: u64,
     may_listen: bool,
-    has_listened: bool,
+    has_subscribed: bool,
+    has_tracked: bool,
     has_logged_in: bool,
     has_sent_readonly: bool,
     /// It has sent a pipeline to a node that had a single leader.
@@ -165,7 +166,8 @@ impl World {
     }
 
     fn may_close(&self, machine: usize, session: &Session) -> bool {
-        if session.has_listened || self.plan.spreads && session.is_watching {
+        let is_bound_to_node = session.is_watching || session.has_tracked;
+        if session.has_subscribed || self.plan.spreads && is_bound_to_node {
             return true;
         }
         // The switch to spread leaders disconnects a READONLY client that read from the leader.
@@ -175,9 +177,8 @@ impl World {
         }
         let has_changed =
             self.is_deposed_in_doubt(machine, (session.leader_changes, session.doubt_disconnects));
-        let acts_outside_log = |it: &Expected| {
-            ["ACL ", "PUBLISH", "EXEC"].iter().any(|start| it.line.starts_with(start))
-        };
+        let acts_outside_log =
+            |it: &Expected| ["ACL ", "EXEC"].iter().any(|start| it.line.starts_with(start));
         let has_unlogged = session.expected.iter().any(acts_outside_log);
         let is_unknowable = self.has_given_up(machine, session.doubt_disconnects, has_unlogged);
         let is_in_doubt = |it: &Expected| {
@@ -314,7 +315,8 @@ impl World {
             doubt_disconnects: self.doubt_disconnects(state.machine),
             pipelines_left: 2 + self.rng.below(PIPELINES_MAX),
             may_listen: self.rng.below(3) == 0,
-            has_listened: false,
+            has_subscribed: false,
+            has_tracked: false,
             has_logged_in: false,
             has_sent_readonly: false,
             has_used_single_leader: false,
@@ -419,7 +421,8 @@ impl Session {
             "RESET" => false,
             _ => was_watching,
         };
-        self.has_listened |= line.contains("SUBSCRIBE") || line.contains("TRACKING ON");
+        self.has_subscribed |= line.contains("SUBSCRIBE");
+        self.has_tracked |= line.contains("TRACKING ON");
         self.has_logged_in |= line.contains("AUTH @");
         self.has_sent_readonly |= line == "READONLY";
         let expected = |frame| Expected { line: line.into(), frame, was_watching };

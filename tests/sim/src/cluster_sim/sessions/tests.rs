@@ -4,6 +4,7 @@ use faults::Fault;
 use server_core::mesh::members::MembershipChange;
 
 use crate::cluster_sim::bounds::{MS, leader, others};
+use crate::cluster_sim::exactly_once::flat;
 use crate::cluster_sim::plan::{Plan, Trouble};
 use crate::cluster_sim::planted::plan;
 use crate::cluster_sim::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
@@ -152,23 +153,101 @@ fn follower_keeps_a_subscriber_while_the_new_leader_waits_for_it() {
     on_seeds(SEEDS, subscriber_is_slow_to_move).unwrap();
 }
 
-/// Its cache would get no invalidations until the leader has run the command.
-fn tracking_is_about_to_end(seed: u64) -> Result<(), String> {
+/// The tunnel breaks after its PUBLISH has run, and the subscriber then moves with a hand-over.
+fn publication_is_in_doubt_at_a_hand_over(seed: u64) -> Result<(), String> {
     let mut world = cluster(seed)?;
-    let clients = others(leader(&world)).into_iter().map(|machine| world.open_client(machine));
-    let clients = Vec::from_iter(clients);
-    for &client in &clients {
-        world.run_ok(client, "CLIENT TRACKING ON")?;
-        world.send_commands(client, "BLPOP gate 0; CLIENT TRACKING OFF")?;
-    }
+    let first = leader(&world);
+    let [subscriber, publisher] =
+        [first, others(first)[seed as usize % 2]].map(|at| world.open_client(at));
+    world.run_command(subscriber, "SUBSCRIBE a")?;
+    world.run_ok(publisher, "SET a 1")?;
+    let tunnel = *world.wires.ids().last().expect("it has just been opened");
+    world.wires.cut = [(first, world.clients[publisher].machine)].into_iter().collect();
+    world.send_commands(publisher, "PUBLISH a x")?;
+    expect(&mut world, subscriber, &["Array"])?;
+    world.break_wire(tunnel);
+    world.mend()?;
     hand_over(&mut world)?;
-    let are_closed = clients.iter().all(|client| world.clients[*client].wire.is_none());
-    are_closed.then_some(()).ok_or("a tracking client stays connected".into())
+    world
+        .take_reply(subscriber)?
+        .map_or(Ok(()), |again| Err(format!("it arrives twice: {again:?}")))
 }
 
 #[test]
-fn client_is_tracking_until_the_leader_has_ended_that() {
-    on_seeds(SEEDS, tracking_is_about_to_end).unwrap();
+fn subscriber_that_moves_gets_no_message_twice() {
+    check_scene(SEEDS, publication_is_in_doubt_at_a_hand_over, Fault::PublishedTwice, "twice");
+}
+
+/// Reads replies and pushes up to the given one.
+fn skip_to(world: &mut World, client: usize, wanted: &str) -> Result<(), String> {
+    while flat(&world.next_reply(client).map_err(|why| format!("{why}, not {wanted}"))?) != wanted {
+    }
+    Ok(())
+}
+
+/// A client at each node tracks. Its read is in flight while the leader changes or is lost.
+fn caches_span_a_change_of_leader(seed: u64) -> Result<(), String> {
+    let options = ["ON", "ON OPTIN", "ON BCAST PREFIX x PREFIX k"][seed as usize % 3];
+    let (mut world, is_planned) = (cluster(seed)?, seed.is_multiple_of(2));
+    let first = leader(&world);
+    let machines = (0..3).filter(|machine| is_planned || *machine != first);
+    let clients = Vec::from_iter(machines.map(|machine| world.open_client(machine)));
+    let writer = world.open_client(others(first)[0]);
+    world.run_ok(writer, "SET key old")?;
+    for &client in &clients {
+        world.run_command(client, "HELLO 3")?;
+        world.run_ok(client, &format!("CLIENT TRACKING {options}"))?;
+        if options.ends_with("OPTIN") {
+            world.run_ok(client, "CLIENT CACHING YES")?;
+        }
+    }
+    match is_planned {
+        true => hand_over(&mut world)?,
+        false => world.stop(first, false, 3_600_000 * MS),
+    }
+    for &client in &clients {
+        world.send_commands(client, "GET key")?;
+    }
+    for &client in &clients {
+        match flat(&world.next_reply(client)?) {
+            reply if reply == "[invalidate nil]" => {}
+            reply => return Err(format!("the cache is not emptied before {reply}")),
+        }
+        skip_to(&mut world, client, "old")?;
+    }
+    world.run_ok(writer, "SET key new")?;
+    clients.into_iter().try_for_each(|client| skip_to(&mut world, client, "[invalidate [key]]"))
+}
+
+#[test]
+fn tracking_client_empties_its_cache_and_goes_on_at_the_next_leader() {
+    check_scene(12, caches_span_a_change_of_leader, Fault::CachingForgotten, "[invalidate [key]]");
+    let result = Fault::CacheOutlivesLeader.plant_in(|| caches_span_a_change_of_leader(0));
+    assert!(result.is_err_and(|it| it.contains("not emptied")));
+}
+
+/// The client may fill its cache through other connections, so it must not depend on its own.
+fn broadcast_listener_is_idle(seed: u64) -> Result<(), String> {
+    let mut world = cluster(seed)?;
+    let first = leader(&world);
+    let [listener, writer] = [(); 2].map(|()| world.open_client(others(first)[seed as usize % 2]));
+    world.run_command(listener, "HELLO 3")?;
+    world.run_ok(listener, "CLIENT TRACKING ON BCAST")?;
+    world.stop(first, false, 3_600_000 * MS);
+    (0..2).try_for_each(|_| skip_to(&mut world, listener, "[invalidate nil]"))?;
+    world.run_ok(writer, "SET key new")?;
+    skip_to(&mut world, listener, "[invalidate [key]]")?;
+    let next = leader(&world);
+    if world.clients[listener].machine == next {
+        return Ok(());
+    }
+    world.stop(next, false, 3_600_000 * MS);
+    world.run_until(TIMEOUT_NS, "a disconnect", |it| it.clients[listener].wire.is_none())
+}
+
+#[test]
+fn idle_broadcast_client_follows_the_next_leader_or_is_disconnected() {
+    on_seeds(SEEDS, broadcast_listener_is_idle).unwrap();
 }
 
 /// The leader stops just before the reads reach it.

@@ -1,7 +1,6 @@
 //! Answers the commands of a lost connection to the leader from the log (ADR 112).
 
 use engine::args::OwnedArgs;
-use engine::reply::Reply;
 use faults::Fault;
 
 use super::{Kind, ProxiedCommand, Queue};
@@ -17,7 +16,7 @@ const OVERTAKEN: &str =
 pub(crate) enum DoubtCause {
     /// The cluster's version has no outcomes.
     OldVersion,
-    /// A command acts outside the log, as PUBLISH and CONFIG SET do.
+    /// A command acts outside the log, as CONFIG SET does.
     Unlogged,
     Oversized,
     /// This node has received a checkpoint instead of the entries.
@@ -97,7 +96,8 @@ impl Queue {
 
     /// Fails unless the log will show which of the commands in flight have run.
     pub(crate) fn check_knowable(&self, ledger: &Ledger) -> Result<(), DoubtCause> {
-        if self.in_flight().any(|item| item.bytes > 0 && !item.harmless && !item.is_logged) {
+        let is_covered = |item: &ProxiedCommand| item.harmless || item.is_logged || item.publishes;
+        if self.in_flight().any(|item| item.bytes > 0 && !is_covered(item)) {
             Err(DoubtCause::Unlogged)
         } else if self.has_partial_reply || !ledger.has_numbered(ledger.id_after(self.sent_count()))
         {
@@ -134,28 +134,49 @@ impl Queue {
         };
         let mut findings = Vec::from_iter(self.in_flight().filter(|it| it.bytes > 0).map(find));
         findings.truncate(findings.iter().rposition(|it| it.has_changed).map_or(0, |at| at + 1));
-        for Finding { has_changed, reply } in findings {
-            let Some(first) = self.commands.front_mut() else { break };
-            let reply = match reply {
-                Some(reply) => reply,
-                None if has_changed => {
-                    return Settlement { failure: Some(DoubtCause::Oversized), ..settlement };
-                }
-                None if matches!(first.kind, Kind::Watch | Kind::Unwatch) => b"+OK\r\n".into(),
-                None => {
-                    settlement.overtaken_count += u64::from(first.local_reply.is_none());
-                    let mut error = Vec::new();
-                    Reply::new(&mut error, first.protocol).error(OVERTAKEN);
-                    error
-                }
-            };
-            settlement.recovered_count += u64::from(has_changed);
-            first.replies_to_skip = 0;
+        let mut replies = self.replies_of(findings, &mut settlement).into_iter().peekable();
+        while let Some(Some(reply)) = replies.next_if(Option::is_some) {
+            self.commands.front_mut().expect("a finding has its command").replies_to_skip = 0;
             self.on_piece(&reply, out);
             let is_array = reply.starts_with(b"*") && !reply.starts_with(b"*-");
             settlement.session_changes.append(&mut self.on_reply_end(is_array, out));
         }
+        self.substitute(|_| replies.next().flatten());
         settlement.resent_count = self.in_flight().filter(|item| item.is_logged).count() as u64;
         settlement
+    }
+
+    /// The replies of the first commands in flight, up to one that cannot be answered. A PUBLISH
+    /// without a logged reply has `None`. It is sent again, and the later replies wait for it.
+    fn replies_of(
+        &self,
+        findings: Vec<Finding>,
+        settlement: &mut Settlement,
+    ) -> Vec<Option<Vec<u8>>> {
+        let (mut replies, mut is_deferred) = (Vec::new(), false);
+        for (item, finding) in self.in_flight().filter(|it| it.bytes > 0).zip(findings) {
+            // These change the session only if the leader's reply passes through the queue.
+            let changes_session = item.kind == Kind::Watch || !item.after.is_empty();
+            settlement.failure = match finding.reply {
+                _ if is_deferred && changes_session => Some(DoubtCause::Unlogged),
+                None if finding.has_changed => Some(DoubtCause::Oversized),
+                _ => None,
+            };
+            if settlement.failure.is_some() {
+                break;
+            }
+            settlement.recovered_count += u64::from(finding.has_changed);
+            let reply = finding.reply.or_else(|| match item.kind {
+                _ if item.publishes && !item.reads => None,
+                Kind::Watch | Kind::Unwatch => Some(b"+OK\r\n".into()),
+                _ => {
+                    settlement.overtaken_count += u64::from(item.local_reply.is_none());
+                    Some(item.error(OVERTAKEN))
+                }
+            });
+            is_deferred |= reply.is_none();
+            replies.push(reply);
+        }
+        replies
     }
 }

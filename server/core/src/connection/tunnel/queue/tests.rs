@@ -117,16 +117,17 @@ fn only_reads_of_which_nothing_was_told_may_be_repeated() {
     assert!(!queue.may_repeat(), "the client has a part of it");
     let mut queue = Queue::default();
     assert!(!queue.is_asked());
-    push(&mut queue, "SUBSCRIBE a b", read());
+    push(&mut queue, "SUBSCRIBE a b", ProxiedCommand { kind: Kind::Subscribe, ..read() });
     assert!(!queue.is_asked(), "it was not sent");
     queue.take_unsent(usize::MAX);
     assert!(queue.is_asked() && queue.may_repeat());
-    queue.note_begun();
+    queue.note_push();
     assert!(!queue.may_repeat(), "the client has a confirmation of it");
     queue.on_reply_end(false, &mut Vec::new());
     push(&mut queue, "GET a", read());
     queue.take_unsent(usize::MAX);
-    assert!(queue.may_repeat());
+    queue.note_push();
+    assert!(queue.may_repeat(), "an invalidation is no part of a reply");
 }
 
 #[test]
