@@ -1,6 +1,6 @@
 //! Index definitions and aliases. `effect/FORMAT.md` describes their records.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use search::limits::{DEFINITION_BYTES_MAX, INDEXES_MAX};
@@ -27,29 +27,38 @@ pub(crate) const UNKNOWN_TO_DROP: &str = "Unknown Index name";
 #[derive(Default)]
 pub struct Catalog {
     pub(crate) table: Table,
-    schemas: BTreeMap<Bytes, Arc<Schema>>,
+    /// By name.
+    schemas: Vec<Arc<Schema>>,
     pub(super) prefixes: Arc<Prefixes>,
 }
 
 /// Finds the indexes that cover a key, by their positions in the catalog.
 #[derive(Default)]
 pub(super) struct Prefixes {
-    /// Never iterated, so nothing depends on the hash.
+    /// Nothing depends on its order.
     indexes: HashMap<SmallVec<u8, 16>, SmallVec<usize, 2>>,
     /// The distinct lengths of the prefixes, ascending.
     lengths: Vec<usize>,
 }
 
 impl Prefixes {
-    fn of<'a>(schemas: impl ExactSizeIterator<Item = &'a Arc<Schema>>) -> Prefixes {
-        let (mut indexes, mut lengths) =
-            (HashMap::<_, SmallVec<_, _>>::with_capacity(schemas.len()), BTreeSet::new());
-        for (at, schema) in schemas.enumerate() {
-            for prefix in &schema.prefixes {
-                indexes.entry(prefix[..].into()).or_default().push(at);
-                lengths.insert(prefix.len());
+    /// `removed` are positions in the old catalog, and `added` in the new one. Both ascend.
+    fn updated(&self, schemas: &[Arc<Schema>], removed: &[usize], added: &[usize]) -> Prefixes {
+        let kept = Vec::from_iter((0..schemas.len()).filter(|at| added.binary_search(at).is_err()));
+        let mut indexes = self.indexes.clone();
+        indexes.retain(|_, positions| {
+            positions.retain_mut(|at| {
+                removed.binary_search(at).err().map(|before| *at = kept[*at - before]).is_some()
+            });
+            !positions.is_empty()
+        });
+        for at in added {
+            for prefix in &schemas[*at].prefixes {
+                indexes.entry(prefix[..].into()).or_default().push(*at);
             }
         }
+        let mut lengths = BTreeSet::new();
+        lengths.extend(indexes.keys().map(SmallVec::len));
         Prefixes { indexes, lengths: lengths.into_iter().collect() }
     }
 
@@ -76,24 +85,26 @@ impl Catalog {
     pub fn updated(&self, records: &Records) -> Option<Catalog> {
         let table =
             Some(records.table(Section::Indexes)).filter(|it| !Arc::ptr_eq(it, &self.table))?;
-        let mut schemas = self.schemas.clone();
-        for (name, _) in of_kind(self.table.difference(table), INDEX) {
-            schemas.remove(name);
-        }
-        for (name, record) in of_kind(table.difference(&self.table), INDEX) {
-            if let Ok(schema) = Schema::parse(name, &Schema::arguments_of(record)) {
-                schemas.insert(name.into(), Arc::new(schema));
+        let outdated = definitions_not_in(&self.table, table);
+        let removed = Vec::from_iter(outdated.filter_map(|it| search(&self.schemas, it.0).ok()));
+        let (mut schemas, mut added) = (self.schemas.clone(), Vec::new());
+        removed.iter().rev().for_each(|at| _ = schemas.remove(*at));
+        for (name, record) in definitions_not_in(table, &self.table) {
+            let parsed = Schema::parse(name, &Schema::arguments_of(record));
+            if let (Ok(schema), Err(at)) = (parsed, search(&schemas, name)) {
+                schemas.insert(at, Arc::new(schema));
+                added.push(at);
             }
         }
         Some(Catalog {
-            prefixes: Prefixes::of(schemas.values()).into(),
+            prefixes: self.prefixes.updated(&schemas, &removed, &added).into(),
             schemas,
             table: table.clone(),
         })
     }
 
     pub fn schemas(&self) -> impl ExactSizeIterator<Item = &Arc<Schema>> {
-        self.schemas.values()
+        self.schemas.iter()
     }
 
     /// Each alias, with the name of its index.
@@ -103,7 +114,11 @@ impl Catalog {
 
     /// By name or alias.
     pub fn find(&self, name: &[u8]) -> Option<&Arc<Schema>> {
-        self.schemas.get(name).or_else(|| self.schemas.get(resolve(&self.table, name)?.0))
+        self.named(name).or_else(|| self.named(resolve(&self.table, name)?.0))
+    }
+
+    pub(super) fn named(&self, name: &[u8]) -> Option<&Arc<Schema>> {
+        search(&self.schemas, name).ok().map(|at| &self.schemas[at])
     }
 
     /// The index that FT.CREATE would define, if its arguments are valid.
@@ -119,7 +134,7 @@ impl Catalog {
     }
 
     pub fn contains(&self, schema: &Schema) -> bool {
-        self.schemas.get(&schema.name[..]).is_some_and(|it| it.id == schema.id)
+        self.named(&schema.name).is_some_and(|it| it.id == schema.id)
     }
 
     /// Parses a query of a client of database `db`. Its default dialect is 1.
@@ -328,6 +343,18 @@ fn resolve<'a>(table: &'a Table, name: &'a [u8]) -> Option<(&'a [u8], &'a [u8])>
 
 pub(super) fn record_of<'a>(table: &'a Table, index: &[u8]) -> Option<&'a Bytes> {
     table.get(&edit(INDEX, index, None).0)
+}
+
+/// The name and record of each index that `other` lacks or defines differently, by name.
+pub(super) fn definitions_not_in<'a>(
+    table: &'a Table,
+    other: &'a Table,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    of_kind(table.difference(other), INDEX)
+}
+
+fn search(schemas: &[Arc<Schema>], name: &[u8]) -> Result<usize, usize> {
+    schemas.binary_search_by(|it| it.name[..].cmp(name))
 }
 
 fn of_kind<'a>(

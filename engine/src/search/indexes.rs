@@ -22,7 +22,7 @@ use search::schema::Schema;
 use smallvec::SmallVec;
 
 use super::Catalog;
-use super::catalog::Prefixes;
+use super::catalog::{Prefixes, definitions_not_in};
 use super::documents::Keys;
 use crate::keyspace::key_table::Children;
 use crate::keyspace::shard::Database;
@@ -116,7 +116,7 @@ impl Indexes {
     pub(crate) fn drain(&mut self, budget: &mut Budget) -> bool {
         self.retire_children();
         self.retired.extend(self.active.drain(..).map(|it| *it.index));
-        (self.busy, self.prefixes) = Default::default();
+        (self.table, self.busy, self.prefixes) = Default::default();
         self.retired.pop_if(|index| index.drain(budget));
         self.retired.is_empty()
     }
@@ -161,30 +161,34 @@ impl Indexes {
     }
 
     fn position(&self, schema: &Schema) -> Option<usize> {
-        let at = self.active.binary_search_by(|it| it.index.schema.name.cmp(&schema.name)).ok()?;
-        (self.active[at].index.schema.id == schema.id).then_some(at)
+        self.search(&schema.name).ok().filter(|at| self.active[*at].index.schema.id == schema.id)
+    }
+
+    fn search(&self, name: &[u8]) -> Result<usize, usize> {
+        self.active.binary_search_by(|it| it.index.schema.name[..].cmp(name))
     }
 
     fn sync_with_catalog(&mut self, catalog: &Catalog, keys: &Keys<'_>) {
-        let is_reset = std::mem::take(&mut self.is_reset);
-        let mut old = std::mem::take(&mut self.active).into_iter().peekable();
-        let mut keeps_any = false;
-        for schema in catalog.schemas() {
-            let is_current = |it: &ActiveIndex| !is_reset && it.index.schema.id == schema.id;
-            let is_outdated =
-                |it: &ActiveIndex| !is_current(it) && it.index.schema.name <= schema.name;
-            while let Some(outdated) = old.next_if(is_outdated) {
+        if std::mem::take(&mut self.is_reset) {
+            std::mem::take(&mut self.active).into_iter().for_each(|it| self.retire(it));
+            self.table = Table::default();
+        }
+        let old_table = std::mem::replace(&mut self.table, catalog.table.clone());
+        for (name, _) in definitions_not_in(&old_table, &catalog.table) {
+            if let Ok(at) = self.search(name) {
+                let outdated = self.active.remove(at);
                 self.retire(outdated);
             }
-            let kept = old.next_if(is_current).inspect(|_| keeps_any = true);
-            self.active.push(kept.unwrap_or_else(|| ActiveIndex::new(schema, keys, self.now_ms)));
         }
-        old.for_each(|outdated| self.retire(outdated));
-        if !keeps_any {
+        if self.active.is_empty() {
             self.queue = VecDeque::new();
         }
+        for (name, _) in definitions_not_in(&catalog.table, &old_table) {
+            if let (Some(schema), Err(at)) = (catalog.named(name), self.search(name)) {
+                self.active.insert(at, ActiveIndex::new(schema, keys, self.now_ms));
+            }
+        }
         self.busy = (0..self.active.len()).filter(|at| self.active[*at].is_busy).collect();
-        self.table = catalog.table.clone();
         self.prefixes = catalog.prefixes.clone();
         self.is_idle = false;
     }

@@ -4,7 +4,7 @@ use search::Budget;
 use search::request::{Command, Request};
 use search::scan::Cutoff;
 
-use super::{IdleTimers, ShardQuery, write_result};
+use super::{Catalog, IdleTimers, ShardQuery, write_result};
 use crate::args::OwnedArgs;
 use crate::command::search::{command_of, scan_all};
 use crate::command::table::find_command;
@@ -352,13 +352,25 @@ fn short_paths_are_read() {
 fn a_key_reaches_the_indexes_of_all_its_prefixes_as_they_come_and_go() {
     let (mut fixture, mut rng) = (Fixture::new(2), crate::rng::Rng::new(1));
     let prefixes = ["a", "ab", "abc", "b", "ba"];
-    for round in 0..400 {
+    let mut lagging = Catalog::default();
+    for round in 0..2000 {
         let [first, second, key] = [(); 3].map(|()| prefixes[rng.below(5) as usize]);
-        fixture.run(&match rng.below(4) {
+        fixture.run(&match rng.below(5) {
             0 => format!("FT.CREATE {first}-{second} PREFIX 2 {first} {second} SCHEMA n NUMERIC"),
             1 => format!("FT.DROPINDEX {first}-{second}"),
+            2 => format!("FT.ALTER {first}-{second} SCHEMA ADD g{round} TAG"),
             _ => format!("HSET {key} n {round}"),
         });
+        // Catalogs and shards also take many changes at once.
+        if round >= 400 && round % 20 != 0 {
+            continue;
+        }
+        let records = fixture.shards().get(0).unwrap().system.records();
+        lagging = lagging.updated(records).unwrap_or(lagging);
+        for key in prefixes.map(str::as_bytes) {
+            let covering = lagging.schemas().enumerate().filter(|(_, it)| it.covers(key));
+            assert!(covering.map(|it| it.0).eq(lagging.prefixes.covering(key)));
+        }
         let keys = fixture.run_flat("KEYS *");
         for name in fixture.run_flat("FT._LIST").split_whitespace() {
             let is_covered = |key: &&str| name.split('-').any(|prefix| key.starts_with(prefix));
