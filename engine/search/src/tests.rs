@@ -1,5 +1,6 @@
 //! Compares indexes with a scan of their documents.
 
+mod narrowing;
 mod redis_8;
 mod shapes;
 mod slices;

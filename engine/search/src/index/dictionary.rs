@@ -3,6 +3,7 @@
 use std::cell::OnceCell;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{Index, IndexMut};
+use std::sync::LazyLock;
 
 use hashbrown::HashTable;
 use smallvec::SmallVec;
@@ -11,6 +12,7 @@ use super::segment::push;
 use crate::Budget;
 use crate::query::Pattern;
 use crate::tokens::Token;
+use crate::vector::prefetch;
 
 /// A pattern is compared with one page of words in a step. A page is sorted in 0.3 ms.
 const PAGE_LEN: usize = if cfg!(test) { 32 } else { 4096 };
@@ -21,6 +23,15 @@ const SHORT_PAGE_LEN: usize = PAGE_LEN / 16;
 /// A table is then full. Growing a larger one could take a millisecond.
 const TABLE_LEN: usize = 7 * PAGE_LEN;
 
+/// The processor prefetches the rest of a posting list by itself.
+const PREFETCHED_BYTES_MAX: usize = 512;
+
+/// Its keys are secret, so that clients cannot make words collide.
+static HASHER: LazyLock<ahash::RandomState> = LazyLock::new(|| {
+    let [a, b, c, d] = [0, 1, 2, 3].map(|it| RandomState::new().hash_one(it));
+    ahash::RandomState::with_seeds(a, b, c, d)
+});
+
 #[derive(Default)]
 pub(crate) struct Dictionary<T> {
     /// Short pages in the order of insertion, so nothing depends on the hash.
@@ -28,7 +39,6 @@ pub(crate) struct Dictionary<T> {
     len: usize,
     /// The hash and position of each entry.
     tables: SmallVec<HashTable<(u32, u32)>, 1>,
-    hasher: RandomState,
     /// For each page, the positions of its older entries, by word. The first pattern sorts them.
     sorted: Vec<OnceCell<Vec<u16>>>,
 }
@@ -39,12 +49,38 @@ impl<T: Default> Dictionary<T> {
     }
 
     pub(crate) fn get(&self, word: &[u8]) -> Option<&T> {
-        self.position(self.hasher.hash_one(word) as u32, word).map(|at| &self[at])
+        self.position(hash(word), word).map(|at| &self[at])
+    }
+
+    /// Prefetches the entries of words, and the start of their posting lists. Each stage takes all
+    /// lookups one pointer further, so that their cache misses overlap.
+    pub(super) fn prefetch<'a, P>(
+        dictionaries: impl Iterator<Item = &'a Self>,
+        words: impl Iterator<Item = &'a Token>,
+        list_of: impl Fn(&T) -> &[P],
+    ) where
+        T: 'a,
+    {
+        let hashes: SmallVec<_, 8> = words.map(|word| widen(hash(word))).collect();
+        let mut slots = SmallVec::<_, 128>::new();
+        for dictionary in dictionaries {
+            for table in &dictionary.tables {
+                for slot in hashes.iter().filter_map(|hash| table.iter_hash(*hash).next()) {
+                    prefetch(std::slice::from_ref(slot));
+                    slots.push((dictionary, slot));
+                }
+            }
+        }
+        let entries = slots.iter().map(|(dictionary, slot)| dictionary.entry(slot.1 as usize));
+        entries.clone().for_each(|entry| prefetch(std::slice::from_ref(entry)));
+        for list in entries.map(|entry| list_of(&entry.1)) {
+            prefetch(&list[..list.len().min(PREFETCHED_BYTES_MAX / size_of::<P>())]);
+        }
     }
 
     /// The position of a word, which is added if it is new. Adds the growth to `bytes`.
     pub(crate) fn intern(&mut self, word: &[u8], bytes: &mut usize) -> usize {
-        let hash = self.hasher.hash_one(word) as u32;
+        let hash = hash(word);
         self.position(hash, word).unwrap_or_else(|| {
             let (word, at) = (Token::from(word), self.len);
             self.entries.resize_with(at / SHORT_PAGE_LEN + 1, Vec::new);
@@ -151,6 +187,10 @@ impl<T: Default> IndexMut<usize> for Dictionary<T> {
     fn index_mut(&mut self, at: usize) -> &mut T {
         &mut self.entries[at / SHORT_PAGE_LEN][at % SHORT_PAGE_LEN].1
     }
+}
+
+fn hash(word: &[u8]) -> u32 {
+    HASHER.hash_one(word) as u32
 }
 
 /// A table uses both the lowest and the highest bits of a hash.

@@ -1,6 +1,7 @@
 //! Matches tags, and the clauses that give no score: numbers, places, shapes and vector ranges.
 
-use super::matching::{Candidates, Match, Matcher, combine, union, unscored};
+use super::candidates::among;
+use super::matching::{Candidates, Match, Matcher, union, unscored};
 use super::segment::DocId;
 use crate::limits::SEGMENT_DOCUMENTS_MAX;
 use crate::query::Pattern;
@@ -28,16 +29,12 @@ impl Matcher<'_> {
         };
         let term = query.terms.len() + tag;
         if term < self.scoring.idfs.len() {
-            // Each score costs a cache miss, so score few documents, and overlap the misses.
-            if let Some(candidates) = candidates.filter(|it| it.len() < 16 * matches.len()) {
-                matches = combine(matches, candidates, |score| score.map(|_| 0.0));
-            }
+            // Each score costs a cache miss, so overlap the misses.
             for it in &matches {
                 prefetch(&self.segment.lengths[it.doc.into()..][..1]);
             }
-            for it in &mut matches {
-                it.score = self.scoring.weigh(term, 1.0, self.segment, it.doc, 0);
-            }
+            let weigh = self.scoring.weigher(term, self.segment);
+            matches.iter_mut().for_each(|it| it.score = weigh(1.0, it.doc, 0));
         }
         Some(matches)
     }
@@ -63,15 +60,8 @@ impl Matcher<'_> {
         let mut matches = Vec::new();
         tags.find(pattern, page, &mut self.allowance, |_, docs| {
             prefetch(&docs[..docs.len().min(256)]);
-            match candidates.filter(|it| it.len() * 8 < docs.len()) {
-                Some(candidates) => matches.extend(
-                    candidates
-                        .iter()
-                        .filter(|it| docs.binary_search(&it.doc).is_ok())
-                        .map(|it| Match { score: 0.0, ..*it }),
-                ),
-                None => matches.extend(docs.iter().map(|&doc| Match { doc, score: 0.0 })),
-            }
+            let docs = among(docs, candidates);
+            matches.extend(docs.iter().map(|&doc| Match { doc, score: 0.0 }));
         });
         self.allowance.spend(10 * matches.len());
         matches

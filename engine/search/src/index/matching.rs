@@ -7,18 +7,24 @@ use std::borrow::Cow;
 
 use smallvec::SmallVec;
 
-use super::occurrences::{by_document, has_window, occurrences_in};
+use super::candidates::{DocBits, among, searched};
+use super::occurrences::{by_document, has_window, skip_to};
 use super::scoring::{OTHER_FORM_WEIGHT, Scorer, Scoring, hamming_score};
 use super::segment::{Occurrence, Segment, Snapshot};
 use crate::limits::{SEGMENT_DOCUMENTS_MAX, SEGMENT_NS_MAX};
 use crate::query::{ANY, Node, Pattern};
 use crate::request::Request;
 use crate::scan::View;
-use crate::vector::prefetch;
 use crate::{Budget, Result};
 
-/// A step of a phrase covers this many documents.
-const PHRASE_DOCUMENTS: usize = SEGMENT_DOCUMENTS_MAX / 8;
+/// A phrase is matched in so many steps. Each covers an equal share of the occurrences of its
+/// rarest word, unless those are few.
+const PHRASE_STEPS: usize = 8;
+const PHRASE_OCCURRENCES_MIN: usize = SEGMENT_DOCUMENTS_MAX / PHRASE_STEPS;
+
+/// A shorter list is scored in less time than it takes to look for a rarer clause.
+const NARROWED_POSTINGS_MIN: usize = if cfg!(test) { 2 } else { 16 };
+const NARROWING_CLAUSES_MAX: usize = 8;
 
 /// Lists of matches are in the order of the documents.
 #[derive(Clone, Copy)]
@@ -102,15 +108,16 @@ impl<'a> Matcher<'a> {
         if segment.removed > 0 || segment.has_expired(at.now_ms) {
             matches.retain(|it| segment.is_visible(it.doc.into(), at));
         }
-        let (is_scored, schema) = (!self.scoring.idfs.is_empty(), &self.request.schema);
-        for Match { doc, score } in &mut matches {
-            let document_score = if schema.score_field.is_some() {
-                segment.norms[usize::from(*doc)].score
-            } else {
-                schema.score
-            };
-            let words = if is_scored { *score } else { self.scoring.without_terms(segment, *doc) };
-            *score = words * document_score;
+        let schema = &*self.request.schema;
+        if self.scoring.idfs.is_empty() {
+            matches
+                .iter_mut()
+                .for_each(|it| it.score = self.scoring.without_terms(segment, it.doc));
+        }
+        if schema.score_field.is_some() {
+            matches.iter_mut().for_each(|it| it.score *= segment.norms[usize::from(it.doc)].score);
+        } else if schema.score != 1.0 {
+            matches.iter_mut().for_each(|it| it.score *= schema.score);
         }
         if self.scoring.scorer == Scorer::Hamming {
             matches.iter_mut().for_each(|it| it.score = self.payload_score(it.doc));
@@ -156,11 +163,7 @@ impl<'a> Matcher<'a> {
             }
             counts[term] += match this.is_word(term).then(|| this.occurrences(term, 0, false)) {
                 None => this.match_pattern(term)?.iter().filter(|it| is_visible(it.doc)).count(),
-                Some((all, Some(document_count))) if segment.removed == 0 => {
-                    // The second pass reads these.
-                    prefetch(&all[..all.len().min(64)]);
-                    document_count.into()
-                }
+                Some((_, Some(document_count))) if segment.removed == 0 => document_count.into(),
                 Some((all, _)) => by_document(&all).filter(|it| is_visible(it[0].doc)).count(),
             } as f64;
             Some(())
@@ -347,13 +350,27 @@ impl<'a> Matcher<'a> {
         });
         self.resumable_loop(ordered.len(), |this, at, matches| {
             if at == 0 {
-                *matches = this.evaluate(ordered[0], candidates)?;
+                let narrowed = match this.rarer_clause(&ordered) {
+                    Some(rarer) => Some(this.evaluate(rarer, candidates)?),
+                    None => None,
+                };
+                *matches = this.evaluate(ordered[0], narrowed.as_deref().or(candidates))?;
             } else if !matches.is_empty() {
                 let other = this.evaluate(ordered[at], Some(matches))?;
                 *matches = combine(std::mem::take(matches), &other, |score| score);
             }
             Some(())
         })
+    }
+
+    /// The rarest word or tag of an intersection, if its documents narrow the first clause enough.
+    /// The clauses keep their order, since the sum of their scores depends on it.
+    fn rarer_clause<'n>(&mut self, ordered: &[&'n Node]) -> Option<&'n Node> {
+        let first = self.posting_count(ordered[0]).filter(|it| *it > NARROWED_POSTINGS_MIN)?;
+        let others = ordered[1..].iter().take(NARROWING_CLAUSES_MAX);
+        let counted = others.filter_map(|node| Some((self.posting_count(node)?, *node)));
+        let (count, rarest) = counted.min_by_key(|it| it.0)?;
+        (2 * count < first).then_some(rarest)
     }
 
     pub(super) fn is_word(&self, term: usize) -> bool {
@@ -365,77 +382,69 @@ impl<'a> Matcher<'a> {
     }
 
     fn match_word(&mut self, term: usize, candidates: Candidates<'_>) -> Vec<Match> {
-        let (occurrences, _) = self.occurrences(term, 0, false);
-        let mut matches = match candidates.filter(|it| it.len() * 4 < occurrences.len()) {
-            Some(candidates) => candidates
-                .iter()
-                .filter_map(|it| occurrences_in(&occurrences, it.doc))
-                .map(|it| Match { doc: it[0].doc, score: self.score(term, it) })
-                .collect(),
-            None => {
-                let mut matches = Vec::with_capacity(occurrences.len());
-                for found in by_document(&occurrences) {
-                    matches.push(Match { doc: found[0].doc, score: self.score(term, found) });
-                }
-                matches
-            }
-        };
-        if !self.scoring.idfs.is_empty() && self.scoring.scorer != Scorer::Frequency {
-            self.lower_other_forms(term, &occurrences, &mut matches);
+        let (all, _) = self.occurrences(term, 0, false);
+        let found = among(&all, candidates);
+        let mut matches = vec![Match { doc: 0, score: 0.0 }; found.len()];
+        let (score, mut count) = (self.scorer_of(term), 0);
+        for (found, it) in by_document(&found).zip(&mut matches) {
+            *it = Match { doc: found[0].doc, score: score(found) };
+            count += 1;
+        }
+        matches.truncate(count);
+        let is_scored = !self.scoring.idfs.is_empty() && self.scoring.scorer != Scorer::Frequency;
+        if is_scored && !matches.is_empty() {
+            self.lower_other_forms(term, &all, &mut matches);
         }
         matches
     }
 
     /// Lowers the scores of the documents that lack the word as it was typed.
     fn lower_other_forms(&mut self, term: usize, found: &[Occurrence], matches: &mut [Match]) {
-        let term = &self.request.query.terms[term];
-        let Pattern::Exact(word) = &term.pattern else { return };
+        let Some(word) = self.request.query.terms[term].pattern.word() else { return };
         let list = self.segment.terms.get(word);
-        let mut exact = list.map_or(&[][..], |it| &it.occurrences);
+        let exact = list.map_or(&[][..], |it| &it.occurrences);
         if std::ptr::eq(exact, found) && list.is_some_and(|it| !it.has_derived) {
             return;
         }
         self.allowance.spend(2 * exact.len());
+        let mut typed = DocBits::EMPTY;
+        for it in searched(exact, matches).as_deref().unwrap_or(exact) {
+            typed.insert_if(it.doc, !it.is_derived());
+        }
         for Match { doc, score } in matches {
-            exact = &exact[exact.iter().take_while(|it| it.doc < *doc).count()..];
-            if exact.iter().take_while(|it| it.doc == *doc).all(|it| it.is_derived()) {
-                *score *= OTHER_FORM_WEIGHT;
-            }
+            *score *= [OTHER_FORM_WEIGHT, 1.0][usize::from(typed.contains(*doc))];
         }
     }
 
     /// All words that match count as one term.
     fn match_pattern(&mut self, term: usize) -> Option<Vec<Match>> {
+        let fields = &self.request.schema.text_fields;
         let mut matches = self.union_of(self.page_count(term), |this, page| {
             let (all, _) = this.occurrences(term, page, false);
             Some(
                 by_document(&all)
-                    .map(|it| Match { doc: it[0].doc, score: this.frequency(it) })
+                    .map(|it| Match { doc: it[0].doc, score: frequency(fields, it) })
                     .collect(),
             )
         })?;
-        for it in &mut matches {
-            it.score = self.scoring.weigh(term, it.score, self.segment, it.doc, 0);
-        }
+        let weigh = self.scoring.weigher(term, self.segment);
+        matches.iter_mut().for_each(|it| it.score = weigh(it.score, it.doc, 0));
         Some(matches)
     }
 
+    /// Scores a term by its occurrences in one document.
     #[inline(always)]
-    fn frequency(&self, found: &[Occurrence]) -> f32 {
-        found.iter().map(|it| self.request.schema.text_fields[it.field()].1).sum()
-    }
-
-    #[inline(always)]
-    fn score(&self, term: usize, found: &[Occurrence]) -> f32 {
-        self.scoring.weigh(term, self.frequency(found), self.segment, found[0].doc, found[0].length)
+    fn scorer_of(&self, term: usize) -> impl Fn(&[Occurrence]) -> f32 + use<'a> {
+        let weigh = self.scoring.weigher(term, self.segment);
+        let fields = &self.request.schema.text_fields[..];
+        move |found| weigh(frequency(fields, found), found[0].doc, found[0].length)
     }
 
     /// Takes a step to read each slot, and then one for each range of documents.
     fn phrase(&mut self, slots: &[Vec<usize>], slop: u32, in_order: bool) -> Option<Vec<Match>> {
         let mut lists: SmallVec<_, 4> = self.progress.phrase.drain(..).map(Cow::from).collect();
         lists.resize(slots.len(), Cow::default());
-        let count = slots.len() + self.segment.len().div_ceil(PHRASE_DOCUMENTS);
-        let matches = self.resumable_loop(count, |this, at, matches| {
+        let matches = self.resumable_loop(slots.len() + PHRASE_STEPS, |this, at, matches| {
             match slots.get(at).map(Vec::as_slice) {
                 _ if at > 0 && lists[at.min(slots.len()) - 1].is_empty() => {}
                 Some(&[term]) if this.is_word(term) => {
@@ -482,25 +491,50 @@ impl<'a> Matcher<'a> {
         range: usize,
         matches: &mut Vec<Match>,
     ) {
-        let rarest = lists.iter().min_by_key(|it| it.len()).map_or(&[][..], |it| it);
-        let start =
-            |range| rarest.partition_point(|it| usize::from(it.doc) < range * PHRASE_DOCUMENTS);
-        for doc in by_document(&rarest[start(range)..start(range + 1)]).map(|it| it[0].doc) {
-            let mut found: SmallVec<_, 4> =
-                lists.iter().map_while(|list| occurrences_in(list, doc)).collect();
+        let by_len = |at: &usize| lists[*at].len();
+        let Some(first) = (0..lists.len()).min_by_key(by_len) else { return };
+        let rarest = &lists[first][..];
+        let share = rarest.len().div_ceil(PHRASE_STEPS).max(PHRASE_OCCURRENCES_MIN);
+        let from =
+            |range: usize| rarest.get(range * share).map_or(0, |it| skip_to(rarest, it.doc).len());
+        let in_range = &rarest[rarest.len() - from(range)..rarest.len() - from(range + 1)];
+        if in_range.is_empty() {
+            return;
+        }
+        // The second list is no shorter than the range, so it keeps only documents of the range.
+        let second = (0..lists.len()).filter(|at| *at != first).min_by_key(by_len).unwrap_or(first);
+        let shared = among(&lists[second], Some(in_range));
+        self.allowance.spend(10 * in_range.len());
+        let mut rests: SmallVec<_, 4> = lists.iter().map(|it| &it[..]).collect();
+        let mut found = SmallVec::<_, 4>::new();
+        for doc in by_document(&shared).map(|it| it[0].doc) {
+            found.clear();
+            for rest in &mut rests {
+                *rest = skip_to(rest, doc);
+                match rest.iter().take_while(|it| it.doc == doc).count() {
+                    0 => break,
+                    count => found.push(&rest[..count]),
+                }
+            }
             self.allowance.spend(found.iter().map(|it| 30 + it.len() * found.len()).sum());
             if self.allowance.is_spent() {
                 break;
             }
             if found.len() == slots.len() {
                 let score =
-                    slots.iter().zip(&found).map(|(slot, it)| self.score(slot[0], it)).sum();
+                    slots.iter().zip(&found).map(|(slot, it)| self.scorer_of(slot[0])(it)).sum();
                 if has_window(&mut found, slop, in_order) {
                     matches.push(Match { doc, score });
                 }
             }
         }
     }
+}
+
+/// The weighted number of a term's occurrences in one document.
+#[inline(always)]
+fn frequency(text_fields: &[(usize, f32)], found: &[Occurrence]) -> f32 {
+    found.iter().map(|it| text_fields[it.field()].1).sum()
 }
 
 pub(super) fn unscored(docs: impl Iterator<Item = u16>) -> Vec<Match> {

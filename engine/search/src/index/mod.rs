@@ -6,12 +6,13 @@
 //!
 //! A slot here is an index into `Index::segments`, not a hash slot.
 
+mod candidates;
 mod dictionary;
 mod extract;
 mod filters;
 pub(crate) mod matching;
 mod occurrences;
-mod postings;
+pub(crate) mod postings;
 pub(crate) mod scoring;
 pub(crate) mod segment;
 

@@ -7,9 +7,14 @@ pub(crate) fn by_document(all: &[Occurrence]) -> impl Iterator<Item = &[Occurren
     all.chunk_by(|a, b| a.doc == b.doc)
 }
 
+/// The occurrences from a document on. It is fastest if that document is near the start.
 #[inline]
-pub(crate) fn occurrences_in(all: &[Occurrence], doc: u16) -> Option<&[Occurrence]> {
-    by_document(&all[all.partition_point(|it| it.doc < doc)..]).next().filter(|it| it[0].doc == doc)
+pub(crate) fn skip_to(all: &[Occurrence], doc: u16) -> &[Occurrence] {
+    let is_before = |it: &Occurrence| it.doc < doc;
+    match all.get(16).is_some_and(is_before) {
+        true => &all[all.partition_point(is_before)..],
+        false => &all[all.iter().take_while(|it| is_before(it)).count()..],
+    }
 }
 
 /// Whether each list has an occurrence such that at most `slop` other words lie between them.

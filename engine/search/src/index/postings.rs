@@ -4,12 +4,16 @@ use std::borrow::Cow;
 
 use smallvec::SmallVec;
 
+use super::dictionary::Dictionary;
 use super::matching::Matcher;
 use super::occurrences::by_document;
-use super::segment::{Occurrence, Postings};
-use crate::query::{Pattern, Term};
+use super::segment::{Occurrence, Postings, Segment};
+use crate::query::{Node, Pattern, Query, Term};
 use crate::schema::Flag;
 use crate::tokens::is_phonetic_code;
+
+/// The lists of more words could displace each other from the cache.
+const PREFETCHED_WORDS_MAX: usize = 8;
 
 /// How a posting list matches a term.
 #[derive(Clone, Copy, PartialEq)]
@@ -22,7 +26,43 @@ enum Relation {
 
 type Lists<'a> = SmallVec<(&'a Postings, Relation), 4>;
 
+/// Prefetches the posting lists of a query's first words and tags. Each segment has its own
+/// dictionaries, and one lookup after another would wait for four cache misses in each.
+pub(crate) fn prefetch_postings<'a>(
+    query: &'a Query,
+    segments: impl Iterator<Item = &'a Segment> + Clone,
+) {
+    let words = query.terms.iter().flat_map(|term| {
+        let stem = term.stem.as_ref();
+        stem.into_iter().chain(term.pattern.word().filter(|word| Some(*word) != stem))
+    });
+    let dictionaries = segments.clone().map(|it| &it.terms);
+    Dictionary::prefetch(dictionaries, words.take(PREFETCHED_WORDS_MAX), |it| &it.occurrences);
+    for (field, pattern) in query.tags.iter().take(PREFETCHED_WORDS_MAX) {
+        let dictionaries = segments.clone().map(|it| &it.columns[*field].tags);
+        Dictionary::prefetch(dictionaries, pattern.word().into_iter(), |docs| docs);
+    }
+}
+
 impl<'a> Matcher<'a> {
+    /// The length of the posting lists of a clause, if it is one word or one tag.
+    pub(super) fn posting_count(&mut self, node: &Node) -> Option<usize> {
+        let query = &self.view.request.query;
+        match node {
+            Node::Term(term) if self.is_word(*term) => {
+                let lists = self.posting_lists(&query.terms[*term], 0);
+                Some(lists.iter().map(|it| it.0.occurrences.len()).sum())
+            }
+            Node::Tags(tags) if tags.len() == 1 => {
+                let (field, pattern) = &query.tags[tags.start];
+                Some(
+                    self.segment.columns[*field].tags.get(pattern.word()?).map_or(0, |it| it.len()),
+                )
+            }
+            _ => None,
+        }
+    }
+
     /// The occurrences of a term in its fields. Also the number of their documents, if that is
     /// known without counting. For a pattern, they are those of one page, and not sorted.
     ///

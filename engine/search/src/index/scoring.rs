@@ -72,26 +72,27 @@ impl Scoring {
         }
     }
 
-    /// The score of a term in a document. `length` is that of an occurrence, or 0.
+    /// Scores a term by its frequency, its document, and the length from an occurrence or 0.
     #[inline(always)]
-    pub(crate) fn weigh(
+    pub(crate) fn weigher<'a>(
         &self,
         term: usize,
-        frequency: f32,
-        segment: &Segment,
-        doc: u16,
-        length: u16,
-    ) -> f32 {
-        let Some(idf) = self.idfs.get(term) else { return 0.0 };
-        let (doc, length) = (usize::from(doc), segment.length(doc, length));
-        match self.scorer {
-            Scorer::Bm25 | Scorer::Bm25ByBest | Scorer::Bm25Tanh => {
-                idf * frequency * (K1 + 1.0)
-                    / (frequency + K1 * (1.0 - B + B * length / self.mean_length))
+        segment: &'a Segment,
+    ) -> impl Fn(f32, u16, u16) -> f32 + use<'a> {
+        let (scorer, mean_length) = (self.scorer, self.mean_length);
+        let idf = self.idfs.get(term).copied();
+        move |frequency, doc, length| {
+            let Some(idf) = idf else { return 0.0 };
+            let (doc, length) = (usize::from(doc), segment.length(doc, length));
+            match scorer {
+                Scorer::Bm25 | Scorer::Bm25ByBest | Scorer::Bm25Tanh => {
+                    idf * frequency * (K1 + 1.0)
+                        / (frequency + K1 * (1.0 - B + B * length / mean_length))
+                }
+                Scorer::TfIdf => idf * frequency / segment.norms[doc].top_frequency.max(1.0),
+                Scorer::TfIdfByLength => idf * frequency / length.max(1.0),
+                Scorer::Frequency | Scorer::Document | Scorer::Hamming => frequency,
             }
-            Scorer::TfIdf => idf * frequency / segment.norms[doc].top_frequency.max(1.0),
-            Scorer::TfIdfByLength => idf * frequency / length.max(1.0),
-            Scorer::Frequency | Scorer::Document | Scorer::Hamming => frequency,
         }
     }
 
@@ -106,7 +107,7 @@ impl Scoring {
         if norm > 0.0 { norm.recip() } else { 0.0 }
     }
 
-    /// The formula of [`Scoring::weigh`] with its values, for EXPLAINSCORE.
+    /// The formula of [`Scoring::weigher`] with its values, for EXPLAINSCORE.
     pub(crate) fn formula(
         &self,
         term: usize,

@@ -17,6 +17,7 @@ use crate::schema::{Field, FieldKind, Flag, Schema};
 use crate::shape::Shape;
 use crate::source::Point;
 use crate::tokens::{Token, is_word_byte, phonetic_code, stem, words};
+use crate::vector::prefetch;
 
 pub(crate) const LIVE: u64 = u64::MAX;
 
@@ -180,6 +181,12 @@ impl Segment {
     pub(crate) fn key(&self, doc: usize) -> &[u8] {
         &self.keys[doc.checked_sub(1).map_or(0, |before| self.key_ends[before]) as usize
             ..self.key_ends[doc] as usize]
+    }
+
+    /// Prefetches the ordinal of a document, and the position of its key.
+    pub(crate) fn prefetch_document(&self, doc: usize) {
+        prefetch(&self.ordinals[doc..=doc]);
+        prefetch(&self.key_ends[doc..=doc]);
     }
 
     /// A lower bound on a document's ordinal.

@@ -277,6 +277,11 @@ impl Node {
 }
 
 impl Pattern {
+    /// The only word that matches, if there is just one.
+    pub(crate) fn word(&self) -> Option<&Token> {
+        if let Pattern::Exact(word) = self { Some(word) } else { None }
+    }
+
     /// The prefix that all matching words have, and the rest.
     pub(crate) fn split(&self) -> (&[u8], &[u8]) {
         match self {

@@ -111,7 +111,7 @@ impl Explainer<'_> {
         counting.scorer = Scorer::Frequency;
         let frequency = self.score(&counting, &Node::Term(term))?.unwrap_or(0.0);
         let (segment, doc) = (&self.view.index.segments[self.hit.id.slot()], self.doc());
-        let full = self.scoring.weigh(term, frequency, segment, doc, 0);
+        let full = self.scoring.weigher(term, segment)(frequency, doc, 0);
         let score = score.unwrap_or(full);
         let weight = if full > 0.0 { score / full } else { 1.0 };
         let word = self.view.request.query.terms[term].pattern.text();

@@ -21,6 +21,7 @@ use ranking::{Hit, TopHits};
 
 use crate::aggregate::shard::ShardSteps;
 use crate::index::matching::{Match, Matcher, Progress};
+use crate::index::postings::prefetch_postings;
 use crate::index::scoring::{Scorer, Scoring};
 use crate::index::segment::{DocId, Snapshot};
 use crate::index::{Index, VectorReader};
@@ -31,11 +32,14 @@ use crate::rows::{Cell, Partial};
 use crate::source::Source;
 use crate::spelling::Spelling;
 use crate::vector::probe::Probe;
-use crate::vector::{Buffers, VectorQuery};
+use crate::vector::{Buffers, VectorQuery, prefetch};
 use crate::{Budget, Result};
 
 /// A query for more rows has no cutoff, since its hits are sorted in one step.
 const CUTOFF_ROWS_MAX: usize = 10_000;
+
+/// The cache misses of this many segments or matches overlap.
+const BATCH_LEN: usize = 16;
 
 /// One document of 100 words, which has the tag.
 const ANY_STATISTICS: [f64; 3] = [1.0, 100.0, 1.0];
@@ -174,9 +178,10 @@ impl Scan {
         while !budget.is_spent() {
             if let Some(hit) = self.stale.pop() {
                 self.recheck(view, hit, budget)?;
-            } else if !self.unranked.is_empty() {
+            } else if self.is_ranking_due(view.request) {
                 self.rank_batch(view, budget)?;
             } else if let Some(&(slot, len, _)) = self.segments.get(self.next_segment) {
+                self.prefetch_segments(view);
                 self.next_segment +=
                     usize::from(self.read_segment(view, slot, len, budget)?.is_some());
             } else if let Some(query) =
@@ -194,6 +199,27 @@ impl Scan {
             }
         }
         Ok(None)
+    }
+
+    /// A few matches wait for those of the next segments, so that the cache misses of their keys
+    /// overlap. They do so only if the order in which they are ranked has no effect.
+    fn is_ranking_due(&self, request: &Request) -> bool {
+        let may_wait = self.next_segment < self.segments.len()
+            && request.query.vector.is_none()
+            && self.best.worst().is_some();
+        self.unranked.len() >= if may_wait { BATCH_LEN } else { 1 }
+    }
+
+    /// The second pass finds in the cache what the first has read, and the lookups in a single
+    /// segment have nothing to overlap with.
+    fn prefetch_segments(&self, View { request, index, .. }: View<'_>) {
+        if self.next_segment.is_multiple_of(BATCH_LEN)
+            && self.next_segment + 1 < self.segments.len()
+            && (self.is_first_pass || !request.needs_statistics())
+        {
+            let upcoming = self.segments[self.next_segment..].iter().take(BATCH_LEN);
+            prefetch_postings(&request.query, upcoming.map(|it| &index.segments[it.0]));
+        }
     }
 
     fn finish(&mut self, request: &Request, budget: &mut Budget) -> Partial {
@@ -289,7 +315,12 @@ impl Scan {
             }
             None => {
                 self.result.counts[0] += matches.len() as f64;
-                self.best.preselect(request, &index.segments[slot], &mut matches);
+                let segment = &index.segments[slot];
+                self.best.preselect(request, segment, &mut matches);
+                matches
+                    .iter()
+                    .take(BATCH_LEN)
+                    .for_each(|it| segment.prefetch_document(it.doc.into()));
             }
         }
         self.unranked.extend(matches.iter().map(|it| (id(it), it.score)));
@@ -341,10 +372,10 @@ impl Scan {
                 ),
             )
         });
-        reader
-            .iter()
-            .for_each(|(_, vectors)| vectors.prefetch(self.unranked.iter().rev().map(|it| it.0)));
-        for _ in 0..16 {
+        let batch = self.unranked.iter().rev().take(BATCH_LEN).map(|it| it.0);
+        batch.clone().for_each(|id| prefetch(view.index.key(id)));
+        reader.iter().for_each(|(_, vectors)| vectors.prefetch(batch.clone()));
+        for _ in 0..BATCH_LEN {
             let Some((id, score)) = self.unranked.pop() else { break };
             self.min_distances.pop();
             let mut distance = 0.0;

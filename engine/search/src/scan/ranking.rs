@@ -172,7 +172,7 @@ impl TopHits {
                     let it = matches[at];
                     matches[kept] = it;
                     let loses =
-                        (it.score < min_score) | (it.score == min_score && !may_win_ties(&it));
+                        (it.score < min_score) | ((it.score == min_score) & !may_win_ties(&it));
                     kept += usize::from(!loses);
                 }
                 matches.truncate(kept);

@@ -150,14 +150,21 @@ pub(super) fn set_bits(group: &mut Group, lane: usize, bits: u8) {
 /// Asks the processor to load the memory of `items`.
 #[inline]
 pub(crate) fn prefetch<T>(items: &[T]) {
-    for offset in (0..size_of_val(items)).step_by(64) {
-        let _line = items.as_ptr().cast::<i8>().wrapping_add(offset);
-        #[cfg(target_arch = "x86_64")]
-        // SAFETY: a prefetch is a hint, and reads nothing.
-        unsafe {
-            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(_line)
-        };
+    let (start, bytes) = (items.as_ptr().cast::<i8>(), size_of_val(items));
+    (0..bytes).step_by(64).for_each(|offset| prefetch_line(start.wrapping_add(offset)));
+    // Unless the items are aligned, they may reach into one more line.
+    if bytes > align_of::<T>() {
+        prefetch_line(start.wrapping_add(bytes - 1));
     }
+}
+
+#[inline(always)]
+fn prefetch_line(_address: *const i8) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a prefetch is a hint, and reads nothing.
+    unsafe {
+        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(_address)
+    };
 }
 
 #[inline(always)]
@@ -225,7 +232,7 @@ fn look_up_avx2(codes: &[Group], tables: &[Group], ahead: &[Group]) -> [u16; LAN
     let mut sums = [[_mm256_setzero_si256(); 2]; 2];
     let steps = codes.as_chunks::<4>().0.iter().zip(tables.as_chunks::<4>().0);
     for ((codes, tables), ahead) in steps.zip(ahead.as_chunks::<4>().0) {
-        prefetch(ahead);
+        prefetch_line(ahead.as_ptr().cast());
         let codes: [__m256i; 2] = bytemuck::cast(*codes);
         let tables: [__m256i; 2] = bytemuck::cast(*tables);
         for at in 0..2 {
