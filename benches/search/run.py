@@ -136,7 +136,8 @@ def text(directory: Path, program: str) -> None:
         for words in pairs:
             searcher.search(index.parse_query(form.format(*words), ["t"]), K)
 
-    with tempfile.TemporaryDirectory() as files, server(program, Path(files), "--cores 1") as own:
+    flags = "--cores 1 --shards 1"
+    with tempfile.TemporaryDirectory() as files, server(program, Path(files), flags) as own:
         own.ask("FT.CREATE i SCHEMA t TEXT g TAG")
         own.pipe(("HSET", n, "t", line, "g", f"g{n % 100}") for n, line in enumerate(lines))
         own.ask("SAVE")
