@@ -132,6 +132,13 @@ impl Group {
         }
     }
 
+    /// Whether a follower may leave out a tick, because its own node holds back the leader's
+    /// messages. That counts against the same grace period.
+    pub fn excuse_tick(&mut self) -> bool {
+        self.grace_ticks_used += 1;
+        self.grace_ticks_used <= GRACE_TIMEOUTS_MAX * self.config.election_ticks
+    }
+
     /// Call before a leader's tick: nodes that a long message or a long turn delays count as active
     /// for the quorum check, but not for the lease.
     pub fn excuse_voters(&mut self, mut is_excused: impl FnMut(NodeId) -> bool) {

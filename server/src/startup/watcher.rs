@@ -44,8 +44,11 @@ impl Watcher {
         while let Some((now_ns, samples)) = marks.sample() {
             watches.resize(samples.len(), TurnWatch::default());
             let mut is_busy = false;
-            for (watch, sample) in watches.iter_mut().zip(samples) {
-                is_busy |= watch.is_busy(now_ns, sample);
+            for ((core, watch), sample) in (0..).zip(&mut watches).zip(samples) {
+                if watch.is_busy(now_ns, sample) {
+                    self.node.busy_nodes.record_long_turn(core, now_ns);
+                    is_busy = true;
+                }
             }
             self.senders.retain(|_, sender| !sender.is_finished());
             if is_busy {

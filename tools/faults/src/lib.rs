@@ -523,6 +523,8 @@ listed_enum! {
         HungCoreAwaited,
         /// A hand-over's deadline passes during a long turn.
         LongTurnEndsHandover,
+        /// A follower's own long turn excuses its leader's silence for a whole election timeout.
+        OwnTurnExcusesLeader,
         /// Each part of a pipeline waits anew for a leader.
         PipelineWaitsAgain,
         /// Long turns postpone a hand-over's deadline without a limit.

@@ -29,6 +29,8 @@ pub struct BusyNodes {
 struct State {
     /// By node: the time of its last notice.
     notices: BTreeMap<u64, u64>,
+    /// By core of this node: when the watcher last found it in its present turn.
+    long_turns: BTreeMap<u16, u64>,
     /// By core: the nodes that share a Raft group with it.
     audiences: BTreeMap<u16, Vec<(u64, SocketAddr)>>,
     credentials: Option<(Greeting, Keys)>,
@@ -49,6 +51,18 @@ impl BusyNodes {
     pub fn record_notice(&self, node: u64, now_ns: u64) {
         self.lock().notices.insert(node, now_ns);
         self.latest_ns.store(now_ns, Ordering::Relaxed);
+    }
+
+    pub fn record_long_turn(&self, core: u16, now_ns: u64) {
+        self.lock().long_turns.insert(core, now_ns);
+    }
+
+    /// Records that `core` runs again. Returns whether the watcher has found another core in a long
+    /// turn since `since_ns`, and that core has not made this call since.
+    pub fn end_long_turn(&self, core: u16, since_ns: u64) -> bool {
+        let long_turns = &mut self.lock().long_turns;
+        long_turns.remove(&core);
+        long_turns.values().any(|at_ns| *at_ns >= since_ns)
     }
 
     /// The nodes whose last notice is younger than `age_ns_max`.

@@ -2,6 +2,7 @@
 //! watcher must tell, and excuses the silence of nodes that are busy.
 
 use base::limits::GOSSIP_NS;
+use faults::Fault;
 use replication::group::{Group, NodeId, Role};
 
 use super::replicas::Replicas;
@@ -37,13 +38,39 @@ impl Audience {
     }
 }
 
-/// Call before a group's tick. A busy core of this node may hold back any peer's messages.
-pub(super) fn excuse_busy_nodes(context: &Context, busy_nodes: &[u64], group: &mut Group) {
-    let is_delayed =
-        |node: NodeId| busy_nodes.iter().any(|it| [node.0, context.node.node].contains(it));
-    match group.leader() {
-        Some(_) if group.role() == Role::Leader => group.excuse_voters(is_delayed),
-        Some(leader) if is_delayed(leader) => group.excuse_leader(),
-        _ => {}
+/// The long turns that excuse a peer's silence at one tick.
+pub(super) struct Excuses {
+    busy_nodes: Vec<u64>,
+    /// This node has recently had a long turn, which may have held back any peer's messages.
+    was_busy: bool,
+    /// Another core of this node is still in that turn.
+    is_busy: bool,
+}
+
+impl Excuses {
+    pub(super) fn at_tick(context: &Context) -> Excuses {
+        let busy_nodes = context.recently_busy_nodes();
+        let was_busy = busy_nodes.contains(&context.node.node);
+        let since_ns = context.now.mono_ns.saturating_sub(context.config.election_timeout_ns());
+        let is_busy = was_busy && context.shared.busy_nodes.end_long_turn(context.id, since_ns);
+        Excuses { busy_nodes, was_busy, is_busy }
+    }
+
+    /// Call before a group's tick. Returns whether the tick must be left out. A follower's own long
+    /// turns only stop its clock, since they are no sign that its leader is alive.
+    pub(super) fn apply_to(&self, group: &mut Group) -> bool {
+        let is_busy = |node: NodeId| self.busy_nodes.contains(&node.0);
+        match group.leader() {
+            Some(_) if group.role() == Role::Leader => {
+                group.excuse_voters(|node| self.was_busy || is_busy(node))
+            }
+            Some(leader) if is_busy(leader) => group.excuse_leader(),
+            Some(_) if self.was_busy && Fault::OwnTurnExcusesLeader.is_injected() => {
+                group.excuse_leader()
+            }
+            Some(_) => return self.is_busy && group.excuse_tick(),
+            None => {}
+        }
+        false
     }
 }

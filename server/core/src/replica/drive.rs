@@ -11,7 +11,7 @@ use replication::log::LogWriter;
 
 use super::Replication;
 use super::apply_budget::ApplyBudget;
-use super::busy::excuse_busy_nodes;
+use super::busy::Excuses;
 use super::catchup::log::log_covers_transfers;
 use super::catchup::transfer::ensure_checkpoint;
 use super::lead::Handover;
@@ -268,7 +268,7 @@ impl Replication {
     ) {
         let is_stopped = is_raft_stopped(&self.membership, &self.handover, context);
         let is_removed = self.membership.is_removed;
-        let (is_steady, busy_nodes) = (self.is_steady(context), context.recently_busy_nodes());
+        let (is_steady, excuses) = (self.is_steady(context), Excuses::at_tick(context));
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
             let (clock, index) = (&self.replicas.clock, usize::from(shard));
@@ -279,6 +279,7 @@ impl Replication {
                 continue;
             }
             self.with_replica(shard, |this, replica| {
+                let mut is_excused = false;
                 if !is_stopped {
                     this.replicas.clock.applied_tick[index] += 1;
                     match replica.group.leader() {
@@ -287,12 +288,13 @@ impl Replication {
                         {
                             replica.group.on_leader_unlinked()
                         }
-                        _ => excuse_busy_nodes(context, &busy_nodes, &mut replica.group),
+                        _ => is_excused = excuses.apply_to(&mut replica.group),
                     }
                     extend_peer_timeouts(&mut this.links, context, ShardId(shard), replica);
                 }
                 // Without ticks, a newly started replica neither votes nor campaigns.
-                let abstains = awaited_founder(&this.links, context, replica).is_some();
+                let abstains =
+                    is_excused || awaited_founder(&this.links, context, replica).is_some();
                 if !is_stopped && !abstains || is_removed && replica.group.role() == Role::Leader {
                     replica.group.tick(context.lease_now_ns());
                 }

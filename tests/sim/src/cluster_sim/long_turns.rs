@@ -36,7 +36,8 @@ impl World {
             && long_turn.watch.is_busy(host.local_ns(now_ns), Some((began_ns, now_ns)));
         let pause_ns = sample_period_ns(host).min(long_turn.until_ns - now_ns);
         host.long_turns.insert(core, long_turn);
-        if is_busy {
+        if let Some(node) = host.node().filter(|_| is_busy) {
+            node.shared.busy_nodes.record_long_turn(core, host.local_ns(now_ns));
             self.send_busy_notices(machine);
         }
         Some(pause_ns)
@@ -137,6 +138,31 @@ mod tests {
     }
 
     #[test]
+    fn busy_follower_delays_a_failover_only_by_its_long_turns() {
+        let scene = |seed| {
+            let mut world = cluster(seed)?;
+            let first = leader(&world);
+            let [busy, other] = others(first)[..] else { unreachable!("there are three nodes") };
+            let client = world.open_client(other);
+            world.run_ok(client, "SET a 1")?;
+            let timeout_ms = world.plan.election_timeout_ms;
+            for round in 0..8 {
+                pause(&mut world, busy, seed as u16 / 3, timeout_ms / 2, true);
+                if round == 1 {
+                    world.cut_off(first);
+                    world.send_commands(client, "MSET a 1 b 2 c 3 d 4")?;
+                }
+                world.pass_time(timeout_ms * 5 / 6 * MS)?;
+            }
+            match world.take_reply(client)? {
+                Some(Reply::Simple(_)) => Ok(()),
+                _ => Err(format!("no other node serves{}", world.sight())),
+            }
+        };
+        check_scene(12, scene, Fault::OwnTurnExcusesLeader, "no other node serves");
+    }
+
+    #[test]
     fn shutdown_during_a_long_turn_hands_over_afterwards() {
         let scene = |seed| {
             let mut world = cluster(seed)?;
@@ -145,8 +171,8 @@ mod tests {
             world.run_ok(client, "SET a 1")?;
             pause(&mut world, first, seed as u16, 3_000, true);
             world.pass_time(700 * MS)?;
-            // The log would not tell what became of PUBLISH, so only a hand-over keeps this client.
-            world.send_commands(client, "MSET a 1 b 2 c 3 d 4; PUBLISH channel 1")?;
+            // The log has no outcome of SCRIPT FLUSH, so only a hand-over keeps this client.
+            world.send_commands(client, "MSET a 1 b 2 c 3 d 4; SCRIPT FLUSH")?;
             world.add_to_all(first, || QueuedInput::Shutdown);
             world.await_ok(client)?;
             world.next_reply(client)?;
