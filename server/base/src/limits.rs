@@ -692,9 +692,12 @@ pub const TUNNEL_DRAIN_NS_MAX: u64 = 5_000_000_000;
 /// disconnected if the leader fails before the reply has arrived.
 pub const OUTCOME_REPLY_BYTES_MAX: usize = 256 << 10;
 
-/// The logged reply of a command that changes nothing, in a pipeline with writes. It adds no more
-/// to the log than a SET of an ordinary value.
-pub const OUTCOME_READ_BYTES_MAX: usize = 1 << 10;
+/// The logged reply of a command that changes nothing, in a pipeline with writes. It covers a
+/// session or a cached fragment. Whole pages would make reads fill the log faster than writes do.
+pub const OUTCOME_READ_BYTES_MAX: usize = 8 << 10;
+
+/// A reply of up to this size is logged even in an entry that is already large.
+pub const OUTCOME_BRIEF_BYTES_MAX: usize = 1 << 10;
 
 /// The logged replies that a follower keeps for one client that has not received them.
 pub const TUNNEL_OUTCOME_BYTES_MAX: usize = 8 << 20;
@@ -754,3 +757,4 @@ pub const CORE_RETRY_NS_MAX: u64 = 300_000_000_000;
 /// A client moves to an active core once it has sent this many commands. For fewer, the move would
 /// cost more than forwarding them.
 pub const RELOCATION_COMMANDS: u64 = 8;
+

@@ -4,7 +4,7 @@
 //! Invariant: a forwarded command never changes data without logging an outcome. The follower
 //! resends any command whose outcome it does not find.
 
-use base::limits::{OUTCOME_READ_BYTES_MAX, OUTCOME_REPLY_BYTES_MAX};
+use base::limits::{OUTCOME_BRIEF_BYTES_MAX, OUTCOME_READ_BYTES_MAX, OUTCOME_REPLY_BYTES_MAX};
 use base::placement::add_shard;
 use engine::keyspace::Shard;
 use engine::shared::SharedBytes;
@@ -152,7 +152,7 @@ impl Core {
         let entry_bytes_max = self.context.config.entry.closed_bytes;
         let excess_bytes = shard.effects.len().saturating_sub(entry_bytes_max);
         let len: usize = pieces.iter().map(|piece| piece.len()).sum();
-        let fits = len <= OUTCOME_READ_BYTES_MAX || len + excess_bytes <= OUTCOME_REPLY_BYTES_MAX;
+        let fits = len <= OUTCOME_BRIEF_BYTES_MAX || len + excess_bytes <= OUTCOME_REPLY_BYTES_MAX;
         Outcome { id: label.id(), has_changed, part, reply: fits.then_some(pieces) }
             .log(shard, counts_as_write);
     }

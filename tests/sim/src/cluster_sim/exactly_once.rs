@@ -55,6 +55,28 @@ const SHARED_ROUND: [(&str, &str); 10] = [
     ("GET @b", "#"),
 ];
 
+/// Reads that need several shards, or have replies of some kilobytes, each before a write. `%` is a
+/// long text.
+const READING_ROUND: [(&str, &str); 17] = [
+    ("MSET @a # @b $ @page %#", "OK"),
+    ("MGET @a @b @none", "[# $ nil]"),
+    ("INCR @a2", "#"),
+    ("GET @page", "%#"),
+    ("INCR @b2", "#"),
+    ("MULTI", "OK"),
+    ("GET @a", "QUEUED"),
+    ("GET @b", "QUEUED"),
+    ("EXEC", "[# $]"),
+    ("INCR @c2", "#"),
+    ("EXISTS @a @b @none", "2"),
+    ("EVAL return(redis.call('incr',KEYS[1])) 1 @s", "#"),
+    ("EVAL_RO return(redis.call('mget',KEYS[1],KEYS[2])) 2 @a @b", "[# $]"),
+    ("INCR @d2", "#"),
+    ("SINTER @none @other", "[]"),
+    ("EVAL_RO return(redis.call('get',KEYS[1])) 1 @page", "%#"),
+    ("INCR @e2", "#"),
+];
+
 struct Writer {
     client: usize,
     round: &'static [(&'static str, &'static str)],
@@ -87,6 +109,7 @@ impl Writer {
             let round = 1 + self.sent_count / self.round.len();
             let fill = |text: &str| {
                 let text = text.replace('@', &format!("{}:", self.client));
+                let text = text.replace('%', &"v".repeat(5_000));
                 text.replace('#', &round.to_string()).replace('$', &(2 * round).to_string())
             };
             let (command, reply) = self.round[self.sent_count % self.round.len()];
@@ -198,6 +221,12 @@ fn finish_rounds(world: &mut World, writers: &mut [Writer], rng: &mut Rng) -> Re
 #[test]
 fn writers_at_survivors_get_exact_replies_through_two_failovers() {
     on_seeds(48, lose_leaders).unwrap();
+}
+
+#[test]
+fn reads_between_writes_get_their_replies_through_two_failovers() {
+    let scene = |seed| lose_leaders_under(seed, &READING_ROUND, &[]);
+    check_scene(32, scene, Fault::ScatteredReadUnlogged, "has changed nothing");
 }
 
 #[test]

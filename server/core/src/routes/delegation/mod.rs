@@ -284,6 +284,11 @@ fn on_result(core: &mut Core, delegation: Delegation) {
             let mut queued = transaction.iter().flat_map(|it| &it.specs);
             if core.orders_writes() && (is_writer(header.spec) || queued.any(|it| is_writer(it))) {
                 connection.replies.order.record_write(&touched);
+            } else if core.orders_writes() && connection.replies.origin.keeps_replies {
+                // A later write must not survive without this operation's outcome.
+                touched
+                    .iter()
+                    .for_each(|it| add_shard(&mut connection.replies.order.written_shards, *it));
             }
             core.context.counters.add(Counter::Delegated, 1);
             connection.commands_total += commands;

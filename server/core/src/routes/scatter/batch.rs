@@ -13,6 +13,7 @@ use engine::command::spec::category::{LIST, SORTEDSET, STREAM};
 use engine::command::spec::flag::{ADMIN, BLOCKING, DENYOOM, PROTECTED, WRITE};
 use engine::command::table::find_command;
 use engine::effect::bytes_of_words;
+use faults::Fault;
 
 use super::split::Merge;
 use super::state::KeyLayout;
@@ -69,7 +70,10 @@ impl<'a> BatchPlan<'a> {
         (spec, args): (&'static CommandSpec, Args<'a>),
         (ahead, input): (&'a ReadAhead, &'a [u8]),
     ) -> Option<BatchPlan<'a>> {
-        let (totals, waking_keys) = Default::default();
+        // Only a round logs the replies of reads, which a follower needs if a later write survives.
+        let writes =
+            connection.replies.origin.keeps_replies && !Fault::ScatteredReadUnlogged.is_injected();
+        let (totals, waking_keys) = (Totals { writes, ..Totals::default() }, Vec::new());
         let commands = Vec::with_capacity(1 + ahead.count());
         let (context, orders_writes) = (&core.context, core.orders_writes());
         let orders_commands = core.orders_commands();

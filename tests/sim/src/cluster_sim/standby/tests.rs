@@ -63,7 +63,7 @@ fn stop_standby_of_busy_primary(extra_ticks: u64) -> Result<(), String> {
 fn stopping_standby_archives_all_that_it_has_applied() {
     (0..3).try_for_each(stop_standby_of_busy_primary).unwrap();
     let found = Fault::StandbyIgnoresFinalCut
-        .plant_in(|| (0..20).try_for_each(stop_standby_of_busy_primary));
+        .plant_in(|| (0..100).try_for_each(stop_standby_of_busy_primary));
     assert!(found.unwrap_err().contains("the stop"));
 }
 
