@@ -171,15 +171,14 @@ impl<'a> Reply<'a> {
 
     /// A double: `,1.5` in RESP3, a bulk string in RESP2.
     pub fn double(&mut self, value: f64) {
-        let text = number::format_double(value);
-        match self.protocol {
+        number::with_double_text(value, |text| match self.protocol {
             Protocol::Resp2 => self.bulk(text.as_bytes()),
             Protocol::Resp3 => {
                 self.out.push(b',');
                 self.raw(text.as_bytes());
                 self.raw(b"\r\n");
             }
-        }
+        })
     }
 
     /// A text meant for people (`=txt:` in RESP3), a bulk string in RESP2.

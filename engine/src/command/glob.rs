@@ -18,6 +18,11 @@ const BITAP_ELEMENTS_MAX: usize = 1 << 16;
 /// Bit set of the bytes that an element matches.
 type ByteSet = [u64; 4];
 
+/// The number of bytes at the start of a pattern that match only themselves.
+pub fn literal_len(pattern: &[u8]) -> usize {
+    pattern.iter().take_while(|byte| !b"*?[\\".contains(byte)).count()
+}
+
 /// Whether all of `text` matches the pattern. Avoids quadratic backtracking. As in Redis, the empty
 /// text matches only the empty pattern and `*` (which Redis treats as no filter), not `**`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {

@@ -1,4 +1,5 @@
-//! LCS: the longest common subsequence of two strings, by dynamic programming.
+//! LCS: the longest common subsequence of two strings, by dynamic programming on 64 cells at a
+//! time (Hyyrö, "Bit-parallel LCS-length computation revisited", 2004).
 
 use super::call::Call;
 use super::parse::integer;
@@ -29,7 +30,7 @@ pub fn lcs(call: &mut Call<'_, '_>) -> CommandResult {
     }
     call.bound.admit(cells as usize * size_of::<u32>() / crate::limits::STRING_ELEMENT_BYTES)?;
     let lengths = Lengths::new(&a, &b);
-    let total = lengths.at(a.len(), b.len());
+    let total = lengths.of_row(a.len());
     if options.length {
         call.reply.integer(i64::from(total));
         return Ok(());
@@ -73,30 +74,44 @@ fn parse_lcs_options(call: &Call<'_, '_>) -> Result<LcsOptions, CommandError> {
     Ok(options)
 }
 
-/// The LCS length for each pair of prefixes.
+/// The LCS length for each pair of prefixes. A row belongs to a prefix of `a`, and has a bit for
+/// each byte of `b`. The bit is clear if that byte makes the LCS longer.
 struct Lengths {
-    cells: Vec<u32>,
+    words: Vec<u64>,
     width: usize,
 }
 
 impl Lengths {
     fn new(a: &[u8], b: &[u8]) -> Lengths {
-        let width = b.len() + 1;
-        let mut cells = vec![0; (a.len() + 1) * width];
-        for (i, of_a) in a.iter().enumerate() {
-            let (above, row) = cells[i * width..].split_at_mut(width);
-            let mut left = 0;
-            // A cell exceeds its neighbours by at most 1, so one maximum covers both cases.
-            for ((cell, pair), of_b) in row[1..].iter_mut().zip(above.windows(2)).zip(b) {
-                left = (pair[0] + u32::from(of_a == of_b)).max(pair[1]).max(left);
-                *cell = left;
+        let width = b.len().div_ceil(64);
+        // For each byte that occurs in `a`: its positions in `b`.
+        let mut masks = [const { Vec::new() }; 256];
+        a.iter().for_each(|byte| masks[usize::from(*byte)].resize(width, 0_u64));
+        for (position, byte) in b.iter().enumerate() {
+            if let Some(word) = masks[usize::from(*byte)].get_mut(position / 64) {
+                *word |= 1 << (position % 64);
             }
         }
-        Lengths { cells, width }
+        let mut words = vec![u64::MAX; (a.len() + 1) * width];
+        for (i, byte) in a.iter().enumerate() {
+            let (above, row) = words[i * width..].split_at_mut(width);
+            let mut carry = false;
+            for ((word, above), mask) in row.iter_mut().zip(above).zip(&masks[usize::from(*byte)]) {
+                (*word, carry) = above.carrying_add(*above & mask, carry);
+                *word |= *above & !mask;
+            }
+        }
+        Lengths { words, width }
     }
 
-    fn at(&self, i: usize, j: usize) -> u32 {
-        self.cells[i * self.width + j]
+    /// The LCS length of the first `i` bytes of `a` and all of `b`.
+    fn of_row(&self, i: usize) -> u32 {
+        self.words[i * self.width..][..self.width].iter().map(|word| word.count_zeros()).sum()
+    }
+
+    /// Whether the LCS of the first `i` and `j` bytes is longer than with `j - 1` bytes.
+    fn grows_at(&self, i: usize, j: usize) -> bool {
+        self.words[i * self.width + (j - 1) / 64] & (1 << ((j - 1) % 64)) == 0
     }
 }
 
@@ -123,7 +138,7 @@ fn trace(a: &[u8], b: &[u8], lengths: &Lengths) -> (Vec<u8>, Vec<Match>) {
             }
             open = true;
         } else {
-            if lengths.at(i - 1, j) > lengths.at(i, j - 1) {
+            if lengths.grows_at(i, j) {
                 i -= 1;
             } else {
                 j -= 1;
@@ -154,4 +169,30 @@ fn write_ranges(call: &mut Call<'_, '_>, options: &LcsOptions, matches: &[Match]
     }
     reply.bulk(b"len");
     reply.integer(i64::from(total));
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn bits_agree_with_the_plain_table(
+            a in prop::collection::vec(0..4_u8, 0..40),
+            b in prop::collection::vec(0..40_u8, 0..200)
+        ) {
+            let (lengths, mut row) = (Lengths::new(&a, &b), vec![0; b.len() + 1]);
+            for i in 1..=a.len() {
+                let above = row.clone();
+                for j in 1..=b.len() {
+                    let diagonal = above[j - 1] + u32::from(a[i - 1] == b[j - 1]);
+                    row[j] = diagonal.max(above[j]).max(row[j - 1]);
+                    prop_assert_eq!(lengths.grows_at(i, j), row[j] > row[j - 1]);
+                }
+                prop_assert_eq!(lengths.of_row(i), row[b.len()]);
+            }
+        }
+    }
 }

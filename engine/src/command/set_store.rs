@@ -159,6 +159,9 @@ fn members_of<'s>(
     match operation {
         Operation::Intersection => {
             let (smallest, others) = split_smallest(sets);
+            if let Some(common) = smallest.and_then(|it| it.common_integers(&others)) {
+                return common;
+            }
             smallest.into_iter().flat_map(Set::iter).for_each(|member| {
                 members.extend(is_in_all(&others, &member).then_some(member));
             });

@@ -4,7 +4,9 @@
 //! ([`reads_other_keys`]); without patterns only the key and the target are touched.
 
 use std::cmp::Ordering;
-use std::ops::Range;
+use std::ops::{Deref, Range};
+
+use smallvec::SmallVec;
 
 use super::call::{self, Call};
 use super::parse::integer;
@@ -16,7 +18,32 @@ use crate::number::{Fit, parse_f64_leniently};
 use crate::value::List;
 use crate::value::list::End;
 
-type Element = Box<[u8]>;
+/// A key or a value of a pattern. Most are short, and then need no allocation.
+type Text = SmallVec<u8, 40>;
+
+/// The elements of a collection, copied into one buffer because the patterns' lookups may change
+/// the keyspace.
+#[derive(Default)]
+struct Elements {
+    bytes: Vec<u8>,
+    lens: Vec<u32>,
+}
+
+impl Elements {
+    fn of(items: impl Iterator<Item = impl Deref<Target = [u8]>>) -> Elements {
+        let mut elements = Elements::default();
+        items.for_each(|item| {
+            elements.bytes.extend_from_slice(&item);
+            elements.lens.push(item.len() as u32);
+        });
+        elements
+    }
+
+    fn slices(&self) -> Vec<&[u8]> {
+        let mut rest = &self.bytes[..];
+        self.lens.iter().map(|len| rest.split_off(..*len as usize).unwrap_or_default()).collect()
+    }
+}
 
 const NOT_A_SCORE: CommandError =
     CommandError::new("ERR One or more scores can't be converted into double");
@@ -35,7 +62,8 @@ pub fn sort_ro(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn run(call: &mut Call<'_, '_>, may_store: bool) -> CommandResult {
     let mut options = Options::parse(call.args, may_store)?;
-    let (mut elements, window) = load(call, &mut options)?;
+    let (loaded, window) = load(call, &mut options)?;
+    let mut elements = loaded.slices();
     if !options.unsorted {
         sort_elements(&mut call.space, &options, &mut elements)?;
     }
@@ -167,21 +195,23 @@ impl<'a> Options<'a> {
 fn load(
     call: &mut Call<'_, '_>,
     options: &mut Options<'_>,
-) -> Result<(Vec<Element>, Range<usize>), CommandError> {
+) -> Result<(Elements, Range<usize>), CommandError> {
     let needs_order = options.store.is_some() || call.space.settings.is_in_script;
     // A long reply runs the command twice, and the first run may have made the key cold again.
     call.space.load(call.args.at(1))?;
-    let Some(entry) = call.space.read(call.args.at(1)) else { return Ok((Vec::new(), 0..0)) };
-    let elements: Vec<Element> = match entry.try_value()? {
+    let Some(entry) = call.space.read(call.args.at(1)) else {
+        return Ok((Elements::default(), 0..0));
+    };
+    let elements = match entry.try_value()? {
         ValueRef::List(list) => {
             let ranks = ranks_to_load(options, list.len());
             call.bound.admit(ranks.len())?;
-            in_direction(options, list.range(ranks).map(|item| Box::from(&*item)))
+            in_direction(options, list.range(ranks))
         }
         ValueRef::ZSet(zset) => {
             let ranks = ranks_to_load(options, zset.len());
             call.bound.admit(ranks.len())?;
-            in_direction(options, zset.range(ranks).map(|(member, _)| Box::from(member)))
+            in_direction(options, zset.range(ranks).map(|(member, _)| member))
         }
         ValueRef::Set(set) => {
             call.bound.admit(set.len())?;
@@ -191,15 +221,13 @@ fn load(
                 options.alpha = true;
                 options.by = None;
             }
-            let members: Vec<Element> = set.iter().map(|member| Box::from(&*member)).collect();
-            let window = options.window(members.len());
-            return Ok((members, window));
+            return Ok((Elements::of(set.iter()), options.window(set.len())));
         }
         _ => return Err(WRONG_TYPE),
     };
     let window = match options.unsorted {
-        true => 0..elements.len(),
-        false => options.window(elements.len()),
+        true => 0..elements.lens.len(),
+        false => options.window(elements.lens.len()),
     };
     Ok((elements, window))
 }
@@ -217,18 +245,18 @@ fn ranks_to_load(options: &Options<'_>, len: usize) -> Range<usize> {
 
 fn in_direction(
     options: &Options<'_>,
-    elements: impl DoubleEndedIterator<Item = Element>,
-) -> Vec<Element> {
+    elements: impl DoubleEndedIterator<Item = impl Deref<Target = [u8]>>,
+) -> Elements {
     match options.unsorted && options.descending {
-        true => elements.rev().collect(),
-        false => elements.collect(),
+        true => Elements::of(elements.rev()),
+        false => Elements::of(elements),
     }
 }
 
 fn sort_elements(
     space: &mut Space<'_>,
     options: &Options<'_>,
-    elements: &mut Vec<Element>,
+    elements: &mut Vec<&[u8]>,
 ) -> CommandResult {
     let directed = |ordering: Ordering| match options.descending {
         true => ordering.reverse(),
@@ -241,33 +269,44 @@ fn sort_elements(
         // Elements without a weight come first. The sort is stable.
         let (mut weighted, mut bytes) = (Vec::with_capacity(elements.len()), 0);
         for element in elements.drain(..) {
-            let (weight, before) = (pattern.look_up(space, &element)?, bytes);
-            bytes += weight.as_ref().map_or(0, Vec::len);
+            let (weight, before) = (pattern.look_up(space, element)?, bytes);
+            bytes += weight.as_ref().map_or(0, |it| it.len());
             space.settings.check_growth(before, bytes)?;
             weighted.push((weight, element));
         }
         weighted.sort_by(|a, b| directed(a.0.cmp(&b.0)));
         elements.extend(weighted.into_iter().map(|(_, element)| element));
     } else if options.alpha {
-        elements.sort_by(|a, b| directed(a.cmp(b)));
+        elements.sort_unstable_by(|a, b| directed(a.cmp(b)));
     } else {
-        let mut weighted = Vec::with_capacity(elements.len());
-        for element in elements.drain(..) {
+        let mut scores = Vec::with_capacity(elements.len());
+        for (position, element) in elements.iter().enumerate() {
             let score = match &by {
-                None => score_of(&element),
-                Some(pattern) => match pattern.look_up(space, &element)? {
+                None => score_of(element),
+                Some(pattern) => match pattern.look_up(space, element)? {
                     None => Some(0.0),
                     Some(text) => score_of(&text),
                 },
             };
-            weighted.push((score.ok_or(NOT_A_SCORE)?, element));
+            scores.push((sort_key(score.ok_or(NOT_A_SCORE)?), position));
         }
-        // Never NaN. Ties are broken by bytes, so that the order is deterministic.
-        let compare = |a: f64, b: f64| a.partial_cmp(&b).unwrap_or(Ordering::Equal);
-        weighted.sort_by(|a, b| directed(compare(a.0, b.0).then_with(|| a.1.cmp(&b.1))));
-        elements.extend(weighted.into_iter().map(|(_, element)| element));
+        scores.sort_unstable_by_key(|(score, _)| *score);
+        // Ties are broken by bytes, so that the order is deterministic.
+        for ties in scores.chunk_by_mut(|a, b| a.0 == b.0) {
+            ties.sort_unstable_by_key(|(_, position)| elements[*position]);
+        }
+        *elements = scores.iter().map(|(_, position)| elements[*position]).collect();
+        if options.descending {
+            elements.reverse();
+        }
     }
     Ok(())
+}
+
+/// An integer that orders as the score does. -0 equals 0, and a score is never NaN.
+fn sort_key(score: f64) -> i64 {
+    let magnitude = score.abs().to_bits() as i64;
+    if score < 0.0 { -magnitude } else { magnitude }
 }
 
 /// Rejects values that overflow or underflow a double.
@@ -311,33 +350,31 @@ impl<'a> Pattern<'a> {
     }
 
     /// The value that the pattern refers to for `element`. `None` if missing or of another type.
-    fn look_up(
-        &self,
-        space: &mut Space<'_>,
-        element: &[u8],
-    ) -> Result<Option<Vec<u8>>, CommandError> {
+    fn look_up(&self, space: &mut Space<'_>, element: &[u8]) -> Result<Option<Text>, CommandError> {
         Ok(match *self {
-            Pattern::Element => Some(element.to_vec()),
+            Pattern::Element => Some(element.into()),
             Pattern::Nothing => None,
             Pattern::Key { before, after } => {
-                let key = [before, element, after].concat();
+                let key = concat([before, element, after]);
                 space.load(&key)?;
-                space.string(&key).ok().flatten().map(|text| text.bytes().to_vec())
+                space.string(&key).ok().flatten().map(|text| Text::from(&text.bytes()[..]))
             }
             Pattern::Field { before, after, field } => {
-                let key = [before, element, after].concat();
+                let key = concat([before, element, after]);
                 space.load(&key)?;
-                space.hash(&key).ok().flatten().and_then(|hash| hash.get(field).map(<[u8]>::to_vec))
+                space.hash(&key).ok().flatten().and_then(|hash| hash.get(field).map(Text::from))
             }
         })
     }
 }
 
-fn reply_with(
-    call: &mut Call<'_, '_>,
-    options: &Options<'_>,
-    elements: &[Element],
-) -> CommandResult {
+fn concat(parts: [&[u8]; 3]) -> Text {
+    let mut text = Text::new();
+    parts.into_iter().for_each(|part| text.extend(part));
+    text
+}
+
+fn reply_with(call: &mut Call<'_, '_>, options: &Options<'_>, elements: &[&[u8]]) -> CommandResult {
     if options.gets.is_empty() {
         call.reply.array(elements.len());
         elements.iter().for_each(|element| call.reply.bulk(element));
@@ -366,7 +403,7 @@ fn reply_with(
 fn store(
     call: &mut Call<'_, '_>,
     options: &Options<'_>,
-    elements: &[Element],
+    elements: &[&[u8]],
     target: &[u8],
 ) -> CommandResult {
     let limits = call.space.settings.encoding;

@@ -74,6 +74,12 @@ fn parse_magnitude(text: &[u8]) -> Option<(f64, Fit)> {
         _ => (false, text),
     };
     let value = match magnitude {
+        // Most scores are integers, and a double holds 15 digits exactly.
+        _ if magnitude.len() <= 15
+            && let Some(integer @ 0..) = parse_i64(magnitude) =>
+        {
+            integer as f64
+        }
         [] | [b'+' | b'-', ..] => return None,
         [b'0', b'x' | b'X', hex @ ..] => parse_hex_f64(hex)?,
         _ if magnitude.eq_ignore_ascii_case(b"inf")
@@ -134,21 +140,41 @@ fn parse_hex_f64(text: &[u8]) -> Option<f64> {
 /// Prints a double as Redis 7 does in replies: integers without a point, else the shortest text
 /// that reads back the same, with an exponent where C's `%.17g` would use one.
 pub fn format_double(value: f64) -> String {
-    if value.is_nan() {
-        return "nan".into();
-    }
-    if value.is_infinite() {
-        return if value > 0.0 { "inf" } else { "-inf" }.into();
-    }
-    if value == 0.0 {
-        return if value.is_sign_negative() { "-0" } else { "0" }.into();
-    }
-    // Whole doubles up to `i64::MAX / 2` print as integers (Redis's double2ll).
-    if value.abs() <= (i64::MAX / 2) as f64 && value == value.trunc() {
-        return (value as i64).to_string();
-    }
-    let mut buffer = ryu::Buffer::new();
-    let text = buffer.format_finite(value);
+    with_double_text(value, str::to_owned)
+}
+
+/// Calls `take` with the text of [`format_double`]. Usual numbers need no allocation.
+#[inline]
+pub fn with_double_text<T>(value: f64, take: impl FnOnce(&str) -> T) -> T {
+    let (mut integer, mut shortest, laid_out);
+    take(match value {
+        _ if value.is_nan() => "nan",
+        f64::INFINITY => "inf",
+        f64::NEG_INFINITY => "-inf",
+        0.0 if value.is_sign_negative() => "-0",
+        // Whole doubles up to `i64::MAX / 2` print as integers (Redis's double2ll).
+        _ if value.abs() <= (i64::MAX / 2) as f64 && value as i64 as f64 == value => {
+            integer = itoa::Buffer::new();
+            integer.format(value as i64)
+        }
+        _ => {
+            shortest = ryu::Buffer::new();
+            let text = shortest.format_finite(value);
+            let has_few_decimals = || text.bytes().rev().take(7).any(|byte| byte == b'.');
+            // `lay_out` would give the same text.
+            if (1e-3..1e4).contains(&value.abs())
+                || (1e4..1e15).contains(&value.abs()) && has_few_decimals()
+            {
+                text
+            } else {
+                laid_out = lay_out_shortest(text);
+                &laid_out
+            }
+        }
+    })
+}
+
+fn lay_out_shortest(text: &str) -> String {
     let (mantissa, exponent) = match text.split_once('e') {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().unwrap_or(0)),
         None => (text, 0),
@@ -209,6 +235,19 @@ mod tests {
             ("99999999999999999999", None),
         ] {
             assert_eq!(parse_i64(text.as_bytes()), value, "{text}");
+        }
+    }
+
+    #[test]
+    fn shortcut_of_a_fraction_agrees_with_the_full_layout() {
+        for (digits, power) in (1..=17).flat_map(|it| (-25..20).map(move |power| (it, power))) {
+            for text in [&"12345678901234567"[..digits], &"99999999999999999"[..digits], "1"] {
+                let value: f64 = format!("-{text}e{power}").parse().unwrap();
+                if value.fract() != 0.0 {
+                    let full = lay_out_shortest(ryu::Buffer::new().format_finite(value));
+                    assert_eq!(format_double(value), full);
+                }
+            }
         }
     }
 

@@ -86,16 +86,18 @@ impl<'a> IntSetRef<'a> {
 
     /// The index of a number, or where it would go.
     fn search(self, number: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
-        while low < high {
-            let middle = (low + high) / 2;
-            match self.read(middle).cmp(&number) {
-                std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Equal => return Ok(middle),
-                std::cmp::Ordering::Greater => high = middle,
-            }
+        let numbers = self.bytes.get(WIDTH_BYTES..).unwrap_or_default();
+        match self.width() {
+            2 => numbers
+                .as_chunks()
+                .0
+                .binary_search_by_key(&number, |it| i16::from_le_bytes(*it).into()),
+            4 => numbers
+                .as_chunks()
+                .0
+                .binary_search_by_key(&number, |it| i32::from_le_bytes(*it).into()),
+            _ => numbers.as_chunks().0.binary_search_by_key(&number, |it| i64::from_le_bytes(*it)),
         }
-        Err(low)
     }
 
     fn read(self, index: usize) -> i64 {

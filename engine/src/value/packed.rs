@@ -112,7 +112,7 @@ impl<'a> PackedRef<'a> {
 
     /// The position of the first entry that equals `wanted`.
     pub fn find(self, wanted: &[u8]) -> Option<usize> {
-        self.position(|entry| entry == wanted)
+        self.position(|entry| are_equal(entry, wanted))
     }
 
     /// The position of the first entry that meets the condition.
@@ -368,6 +368,13 @@ impl<'a> FromIterator<&'a [u8]> for Packed {
         }
         packed
     }
+}
+
+/// Compares two items in a linear search. The items of a collection often have one length and one
+/// prefix, so their last bytes spare most calls of `memcmp`.
+#[inline(always)]
+pub(super) fn are_equal(a: &[u8], b: &[u8]) -> bool {
+    (a.len() == b.len()) & (a.last() == b.last()) && a == b
 }
 
 /// The encoded size of an entry with `data_len` bytes.

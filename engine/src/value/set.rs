@@ -49,8 +49,26 @@ pub enum Member<'a> {
 }
 
 impl Member<'_> {
+    /// Up to eight digits are computed side by side in one register. Writing them one by one would
+    /// stall the processor when the member is moved.
     #[inline]
     pub(super) fn integer(number: i64) -> Self {
+        let Ok(number @ ..100_000_000) = u64::try_from(number) else {
+            return Self::long_integer(number);
+        };
+        let fours = (number / 10_000) | ((number % 10_000) << 32);
+        let hundreds = ((fours * 10_486) >> 20) & 0x0000_007f_0000_007f;
+        let twos = hundreds | ((fours - hundreds * 100) << 16);
+        let tens = ((twos * 103) >> 10) & 0x000f_000f_000f_000f;
+        let digits = tens | ((twos - tens * 10) << 8);
+        let zeros = (digits.trailing_zeros() / 8).min(7);
+        let mut text = [0; INTEGER_TEXT_MAX];
+        let word = (digits | u64::from_le_bytes([b'0'; 8])) >> (8 * zeros);
+        text[..8].copy_from_slice(&word.to_le_bytes());
+        Member::Text { text, len: 8 - zeros as u8 }
+    }
+
+    fn long_integer(number: i64) -> Self {
         let mut buffer = itoa::Buffer::new();
         let formatted = buffer.format(number).as_bytes();
         let mut text = [0; INTEGER_TEXT_MAX];
@@ -188,6 +206,17 @@ impl Set {
             Form::B(packed) => packed.find(member).is_some(),
             Form::C(large) => large.table.get(large.table.hash(member), member).is_some(),
         }
+    }
+
+    /// The members that all sets have, if all consist of a few integers. They need no text then.
+    pub(crate) fn common_integers<'s>(&self, others: &[Option<&Set>]) -> Option<Vec<Member<'s>>> {
+        let Form::A(own) = self.repr.get() else { return None };
+        let mut common = Vec::from_iter(own.iter());
+        for other in others {
+            let Form::A(other) = (*other)?.repr.get() else { return None };
+            common.retain(|number| other.contains(*number));
+        }
+        Some(common.into_iter().map(Member::integer).collect())
     }
 
     /// Converts to a table if `len` members exceed the threshold, as Redis does before SADD.

@@ -2,7 +2,6 @@
 //! estimator, which Redis uses too.
 
 use super::{INDEX_BITS, REGISTER_COUNT, Registers};
-use crate::command::vector::vectorized;
 use crate::hash::murmur64a;
 
 /// Bits of a hash that decide the rank.
@@ -10,37 +9,21 @@ const TAIL_BITS: usize = 64 - INDEX_BITS;
 
 const SEED: u64 = 0xadc8_3b19;
 
-/// Registers counted side by side. Each counter sees 128 of them, so a byte holds its count.
-const LANES: usize = 128;
+/// Neighbors often have the same rank, so each has its own counters, and waits for no other.
+const LANES: usize = 8;
 
 /// The number of registers with each rank.
 pub(super) struct Histogram(pub [u32; 64]);
 
 impl Histogram {
     pub(super) fn of(registers: &Registers) -> Histogram {
-        Histogram(count_ranks(registers))
-    }
-}
-
-vectorized! {
-    /// Makes a vector pass for each rank. Few ranks occur, so that beats one scalar pass.
-    fn count_ranks(registers: &Registers) -> [u32; 64] {
-        let (mut lowest, mut highest) = (u8::MAX, 0);
-        for rank in registers {
-            lowest = lowest.min(*rank);
-            highest = highest.max(*rank);
-        }
-        let mut counts = [0; 64];
-        for rank in lowest..=highest {
-            let mut lanes = [0_u8; LANES];
-            for row in registers.as_chunks::<LANES>().0 {
-                for (lane, register) in lanes.iter_mut().zip(row) {
-                    *lane += u8::from(*register == rank);
-                }
+        let mut lanes = [[0_u32; 256]; LANES];
+        for row in registers.as_chunks::<LANES>().0 {
+            for (lane, rank) in lanes.iter_mut().zip(row) {
+                lane[usize::from(*rank)] += 1;
             }
-            counts[usize::from(rank)] = lanes.iter().map(|lane| u32::from(*lane)).sum();
         }
-        counts
+        Histogram(std::array::from_fn(|rank| lanes.iter().map(|lane| lane[rank]).sum()))
     }
 }
 

@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use crate::value::packed::are_equal;
 use crate::value::thin::ThinBytes;
 
 const COUNT_BYTES: usize = 2;
@@ -46,7 +47,7 @@ impl<'a> Pairs<'a> {
         let mut at = COUNT_BYTES;
         while at < self.0.len() {
             let field = self.data(at);
-            if self.0[field.clone()] == *wanted {
+            if are_equal(&self.0[field.clone()], wanted) {
                 return Some((at, field.end));
             }
             at = self.data(field.end).end;

@@ -67,11 +67,11 @@ pub enum Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn from_stored(stored: Cow<'a, [u8]>) -> Item<'a> {
         match stored {
             Cow::Borrowed(stored) => Item::Borrowed(decode(stored)),
-            Cow::Owned(stored) => Item::Owned(decode(&stored).to_vec()),
+            Cow::Owned(stored) => Item::Owned(decode_owned(stored)),
         }
     }
 
@@ -83,7 +83,12 @@ impl<'a> Item<'a> {
     }
 }
 
-#[inline]
+#[cold]
+fn decode_owned(stored: Vec<u8>) -> Vec<u8> {
+    decode(&stored).to_vec()
+}
+
+#[inline(always)]
 pub(super) fn decode(stored: &[u8]) -> Member<'_> {
     match stored {
         [first @ INTEGER..ESCAPE, rest @ ..] => {

@@ -143,3 +143,12 @@ fn sizes() {
     }
     assert!(slices > 100 && large.is_empty());
 }
+
+#[test]
+fn integer_member_has_the_decimal_text() {
+    let edges = (0..19).flat_map(|power| [-1, 0, 1].map(|step| 10_i64.pow(power) + step));
+    let all_fours = (0..10_000).flat_map(|it| [it, it * 10_000, it * 10_001]);
+    for number in edges.chain(all_fours).flat_map(|it| [it, -it]).chain([i64::MIN, i64::MAX]) {
+        assert_eq!(*Member::integer(number), *number.to_string().as_bytes());
+    }
+}

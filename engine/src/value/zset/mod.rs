@@ -27,7 +27,7 @@ use large::Large;
 
 use super::compact::{Compact, Form, Never};
 use super::limits::EncodingLimits;
-use super::packed::Packed;
+use super::packed::{Packed, are_equal};
 use super::pick;
 use super::thin::ThinBox;
 use super::walk::Piece;
@@ -144,7 +144,9 @@ impl ZSet {
     /// The 0-based ascending rank. The descending rank is `len - 1 - rank`.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         match self.repr.get() {
-            Form::A(packed) => small::range(packed, 0..usize::MAX).position(|it| it.0 == member),
+            Form::A(packed) => {
+                small::range(packed, 0..usize::MAX).position(|it| are_equal(it.0, member))
+            }
             Form::B(large) => large.rank(member),
             Form::C(never) => match never {},
         }

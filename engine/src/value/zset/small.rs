@@ -9,13 +9,13 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use super::super::packed::{Packed, PackedRef};
+use super::super::packed::{Packed, PackedRef, are_equal};
 
 const DOUBLE_BYTES: usize = size_of::<f64>();
 
 /// The position and score of a member.
 pub(super) fn find(packed: PackedRef<'_>, member: &[u8]) -> Option<(usize, f64)> {
-    let position = packed.position(|entry| member_of(entry) == member)?;
+    let position = packed.position(|entry| are_equal(member_of(entry), member))?;
     Some((position, score_of(packed.at(position))))
 }
 

@@ -1,7 +1,7 @@
 //! `redis`, also called `server`. Source: redis.io, "Redis Lua API reference".
 
 use engine::command::table::find_command;
-use engine::number::format_double;
+use engine::number::with_double_text;
 use engine::reply::Protocol;
 use sha1::{Digest, Sha1};
 
@@ -96,7 +96,7 @@ fn collect_args(frame: &mut Frame<'_>) -> Result<(), Exit> {
             {
                 args.push(itoa::Buffer::new().format(number as i64).as_bytes());
             }
-            Value::Number(number) => args.push(format_double(number).as_bytes()),
+            Value::Number(number) => with_double_text(number, |text| args.push(text.as_bytes())),
             _ => {
                 return Err(raise(
                     frame,
