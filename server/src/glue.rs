@@ -2,6 +2,7 @@
 
 use base::directory::orders::StorageOperation;
 use base::machine::io::{ConnId, Input, Machine, Now, Output};
+use base::placement::ActiveCores;
 use replication::checkpoint::FileOperation;
 use replication::link::channel::Channel;
 use replication::log::{BlockBuffer, LogOperation};
@@ -68,6 +69,10 @@ impl Machine for DrivenCore {
     #[inline]
     fn next_request_due_ns(&self) -> Option<u64> {
         self.0.next_request_due_ns()
+    }
+
+    fn cores_for_clients(&self) -> Option<ActiveCores> {
+        self.0.cores_for_clients()
     }
 
     #[inline]

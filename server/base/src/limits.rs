@@ -758,3 +758,6 @@ pub const CORE_RETRY_NS_MAX: u64 = 300_000_000_000;
 /// cost more than forwarding them.
 pub const RELOCATION_COMMANDS: u64 = 8;
 
+/// New subscribers stay on the active cores until the node has this many subscriptions. They cannot
+/// move later, and so few of them do not saturate a core before their publishers do.
+pub const GATHERED_SUBSCRIPTIONS_MAX: usize = 16;

@@ -11,13 +11,18 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use io_uring::types::BufRingEntry;
 
 use super::error::RuntimeError;
-use super::limits::RECEIVE_BUFFER_STAGGER_BYTES;
+use super::limits::{
+    RECEIVE_BUFFER_STAGGER_BYTES, RECEIVE_BUFFERS_MIN, RECEIVE_BUFFERS_PER_CONNECTION,
+};
 use super::ring::Ring;
 
 pub struct Buffers {
     entries: Pages<BufRingEntry>,
     memory: Pages<u8>,
     count: u16,
+    /// The buffers with lower ids circulate. The ring hands them out in turn, so each of them
+    /// becomes resident, and pushes the others out of the processor's caches.
+    used_count: u16,
     size_bytes: usize,
     stride_bytes: usize,
     /// Entries written so far, modulo 2^16; the kernel sees them at `publish`.
@@ -39,19 +44,27 @@ impl Buffers {
             entries: Pages::map(count.into())?,
             memory: Pages::map(usize::from(count) * stride_bytes)?,
             count,
+            used_count: 0,
             size_bytes,
             stride_bytes,
             tail: 0,
             head: 0,
         };
-        for id in 0..count {
-            buffers.give_back(id);
-        }
+        buffers.provide_for(0);
         // SAFETY: the entries are `count` long, page-aligned, and outlive the ring by this
         // function's contract.
         unsafe { ring.register_receive_buffers(buffers.entries.as_ptr(), count)? };
         buffers.publish();
         Ok(buffers)
+    }
+
+    /// Lets enough buffers circulate for this many connections, from the next `publish` on.
+    pub(crate) fn provide_for(&mut self, connections: usize) {
+        let wanted = RECEIVE_BUFFERS_MIN + connections * RECEIVE_BUFFERS_PER_CONNECTION;
+        while usize::from(self.used_count) < wanted.min(self.count.into()) {
+            self.give_back(self.used_count);
+            self.used_count += 1;
+        }
     }
 
     /// Takes the next free buffer, as the kernel does with io_uring. `None` if all are in use.
@@ -61,7 +74,7 @@ impl Buffers {
         }
         let slot = usize::from(self.head & (self.count - 1));
         self.head = self.head.wrapping_add(1);
-        // SAFETY: `slot` is below `count`, and all entries are written to.
+        // SAFETY: `slot` is below `count`, and the entries before `tail` are written to.
         let id = unsafe { &*self.entries.as_ptr().add(slot) }.bid();
         // SAFETY: in bounds, as `give_back` asserts of each id; zeroed at first; nobody else has
         // the buffer until it is given back.

@@ -21,6 +21,11 @@ pub const TURN_COMPLETIONS_MAX: usize = 2048;
 /// connection. 512 × 16 KiB = 8 MiB per core, resident only once they are used.
 pub(crate) const RECEIVE_BUFFERS: u16 = 512;
 
+/// A core with few connections uses fewer of them: a burst of 32 on one socket and as many again,
+/// and a pipeline of 64 KiB for each connection.
+pub(crate) const RECEIVE_BUFFERS_MIN: usize = 64;
+pub(crate) const RECEIVE_BUFFERS_PER_CONNECTION: usize = 4;
+
 /// Bytes of one receive buffer: Redis's own read size (`PROTO_IOBUF_LEN`).
 pub const RECEIVE_BUFFER_BYTES: usize = 16 * 1024;
 

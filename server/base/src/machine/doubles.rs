@@ -17,6 +17,7 @@ use super::keyring::Keyring;
 use super::known_peers::KnownPeers;
 use super::node::Node;
 use super::tls::{TlsSettings, TlsStats};
+use crate::placement::ActiveCores;
 
 /// A host without files or a process. Each field answers the [`Host`] method of its name.
 pub struct FakeHost {
@@ -189,6 +190,10 @@ impl<M: SimpleMachine> Machine for M {
 
     fn end_turn(&mut self, outputs: &mut Vec<Output<M::Message, M::LogOperation>>) -> Option<u64> {
         SimpleMachine::end_turn(self, outputs)
+    }
+
+    fn cores_for_clients(&self) -> Option<ActiveCores> {
+        None
     }
 
     fn is_light(&self, message: &M::Message) -> bool {

@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 use engine::shared::Spliced;
 use replication::link::channel::Channel;
 
+use crate::placement::ActiveCores;
+
 /// Identifies a core's client or peer connection. A reused index gets a new generation, so late
 /// completions and replies never reach a newer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -199,6 +201,9 @@ pub trait Machine {
     /// A client's verified certificate has these names for its user. Called between
     /// [`Input::Accepted`] and its first bytes.
     fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]);
+
+    /// The cores that take new clients, unless all of them do.
+    fn cores_for_clients(&self) -> Option<ActiveCores>;
 
     /// The socket of a [`MovedClient`] has arrived. Takes the place of [`Input::Accepted`].
     fn on_client_moved(&mut self, conn: ConnId, client_id: u64);

@@ -128,6 +128,8 @@ impl Clients {
         connection.is_sentinel = context.config.discovery.is_sentinel_port(local.port());
         if !context.is_active_core() {
             connection.replies.affinity.relocate_at(Some(base::limits::RELOCATION_COMMANDS));
+        } else if context.active_cores().count() < context.config.cores {
+            connection.replies.affinity.is_gathered = context.config.client_move_threshold > 0;
         }
         if context
             .config

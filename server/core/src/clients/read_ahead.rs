@@ -102,12 +102,19 @@ impl ReadAhead {
     ) -> &'a [u8] {
         let input = connection.query.as_slice();
         let input = &input[..input.len().min(bytes_max)];
-        let limits = ParseLimits {
-            authenticated: true,
-            bulk_bytes_max: context.settings.string_bytes_max as i64,
-        };
-        self.read(&mut Parser::default(), input, limits, commands_max);
+        self.peek_into(context, connection, input, commands_max);
         input
+    }
+
+    /// Like [`ReadAhead::peek`], for input that begins with the client's next command.
+    pub(crate) fn peek_into(
+        &mut self,
+        context: &Context,
+        connection: &Connection,
+        input: &[u8],
+        commands_max: usize,
+    ) {
+        self.read(&mut Parser::default(), input, limits_of(context, connection), commands_max);
     }
 
     pub fn count(&self) -> usize {
@@ -184,14 +191,20 @@ pub(crate) fn read_ahead(
     ahead: &mut ReadAhead,
     (bytes, commands_max): (&[u8], usize),
 ) -> (usize, Next) {
-    let authenticated = !context.auth.is_unauthenticated(connection);
-    let limits =
-        ParseLimits { authenticated, bulk_bytes_max: context.settings.string_bytes_max as i64 };
+    let limits = limits_of(context, connection);
     // AUTH changes the parser's limits for the commands after it.
-    let commands_max = if authenticated { commands_max } else { 1 };
+    let commands_max = if limits.authenticated { commands_max } else { 1 };
     let parsed = ahead.read(&mut connection.parser, bytes, limits, commands_max);
     prefetch_keys(store, ahead, bytes, connection.db);
     parsed
+}
+
+#[inline(always)]
+fn limits_of(context: &Context, connection: &Connection) -> ParseLimits {
+    ParseLimits {
+        authenticated: !context.auth.is_unauthenticated(connection),
+        bulk_bytes_max: context.settings.string_bytes_max as i64,
+    }
 }
 
 /// Calls `run` with the arguments of [`Next::Inline`], and resets the parser.

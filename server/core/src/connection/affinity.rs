@@ -16,6 +16,9 @@ pub(crate) struct Affinity {
     routed: Option<(u16, u64)>,
     /// The command count from which the connection is to move to an active core, whatever the vote.
     relocates_at: Option<u64>,
+    /// The connection has begun on an active core while others were inactive, and its first
+    /// commands may yet make it a listener.
+    pub is_gathered: bool,
 }
 
 impl Affinity {
@@ -62,7 +65,7 @@ impl Affinity {
     pub(crate) fn is_due(&self, threshold: u32, total: u64) -> bool {
         match self.relocates_at {
             Some(commands) => total >= commands && threshold > 0,
-            None => self.has_reached(threshold),
+            None => self.is_gathered || self.has_reached(threshold),
         }
     }
 

@@ -7,6 +7,7 @@
 use base::directory::orders::StorageOperation;
 use base::limits::MESH_WAITING_MAX;
 use base::machine::io::{ConnId, Input, Machine, Now, Output, Port};
+use base::placement::ActiveCores;
 use engine::system::Records;
 use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
@@ -209,6 +210,10 @@ impl Machine for Core {
     #[inline]
     fn next_request_due_ns(&self) -> Option<u64> {
         self.context.polling.next_request_due_ns().filter(|_| self.context.config.polls)
+    }
+
+    fn cores_for_clients(&self) -> Option<ActiveCores> {
+        client_move::cores_for_clients(self)
     }
 
     fn is_light(&self, message: &Message) -> bool {

@@ -46,7 +46,7 @@ impl Core {
         }
         let threshold = self.context.config.client_move_threshold;
         if connection.replies.affinity.is_due(threshold, connection.commands_total) {
-            crate::routes::client_move::offer(self, &mut connection);
+            crate::routes::client_move::offer(self, &mut connection, bytes);
         }
         let has_no_backlog = connection.query.is_empty() && !self.context.budget.crowded;
         if has_no_backlog && connection.may_run() && !self.has_backpressure(&connection) {

@@ -3,6 +3,7 @@
 //! Invariant: every name in it has a subscriber.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use base::machine::io::ConnId;
 use engine::command::glob;
@@ -73,12 +74,14 @@ impl Topic {
 /// Channel lists up to this length are sorted by name, for readability.
 const SORTED_MAX: usize = 1024;
 
-/// Patterns are scanned in order; channels are looked up by name.
 #[derive(Default)]
 pub struct Directory {
     channels: Channels<Topic>,
     shard_channels: Channels<Topic>,
-    patterns: BTreeMap<Name, Topic>,
+    /// By the length of their literal prefix, so that a message meets only the patterns whose
+    /// prefix its channel has.
+    patterns: BTreeMap<usize, BTreeMap<Name, Topic>>,
+    pub(super) subscription_count: usize,
 }
 
 /// The recipients of a message.
@@ -107,16 +110,19 @@ impl Recipients {
 impl Directory {
     pub(crate) fn topic(&self, kind: Kind, name: &[u8]) -> Option<&Topic> {
         match kind {
-            Kind::Pattern => self.patterns.get(name),
+            Kind::Pattern => self.patterns.get(&glob::literal_len(name))?.get(name),
             _ => self.channels_of_kind(kind).get_key_value(name).map(|(_, topic)| topic),
         }
     }
 
     pub fn add(&mut self, kind: Kind, name: &Name, subscriber: Subscriber) {
         let name = Name::clone(name);
+        self.subscription_count += 1;
         let topic = match kind {
             Kind::Channel => self.channels.get_or_insert(name),
-            Kind::Pattern => self.patterns.entry(name).or_default(),
+            Kind::Pattern => {
+                self.patterns.entry(glob::literal_len(&name)).or_default().entry(name).or_default()
+            }
             Kind::Shard => self.shard_channels.get_or_insert(name),
         };
         topic.add(subscriber);
@@ -127,11 +133,20 @@ impl Directory {
             topic.remove(subscriber);
             !topic.is_empty()
         };
+        self.subscription_count = self.subscription_count.saturating_sub(1);
         match kind {
             Kind::Channel => self.channels.retain_one(name, remove_and_keep),
             Kind::Shard => self.shard_channels.retain_one(name, remove_and_keep),
-            Kind::Pattern if self.patterns.get_mut(name).is_none_or(remove_and_keep) => {}
-            Kind::Pattern => drop(self.patterns.remove(name)),
+            Kind::Pattern => {
+                let len = glob::literal_len(name);
+                if let Some(group) = self.patterns.get_mut(&len)
+                    && !group.get_mut(name).is_none_or(remove_and_keep)
+                    && group.remove(name).is_some()
+                    && group.is_empty()
+                {
+                    self.patterns.remove(&len);
+                }
+            }
         }
     }
 
@@ -149,7 +164,16 @@ impl Directory {
 
     /// The patterns that match a channel.
     fn matching_patterns(&self, channel: &[u8]) -> impl Iterator<Item = (&Name, &Topic)> {
-        self.patterns.iter().filter(move |(pattern, _)| glob::matches(pattern, channel))
+        let candidates = self.patterns.range(..=channel.len()).flat_map(move |(len, group)| {
+            let prefix = &channel[..*len];
+            let from_prefix = group.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+            from_prefix.take_while(move |(pattern, _)| pattern.starts_with(prefix))
+        });
+        // As in Redis, `*` selects an empty key, but no empty channel.
+        candidates.filter(move |(pattern, _)| match channel {
+            [] => pattern.is_empty(),
+            _ => glob::matches(pattern, channel),
+        })
     }
 
     /// The channel and the matching patterns, where they have subscribers on this core.
@@ -175,7 +199,7 @@ impl Directory {
     }
 
     pub(crate) fn pattern_count(&self) -> usize {
-        self.patterns.len()
+        self.patterns.values().map(BTreeMap::len).sum()
     }
 
     pub(crate) fn channel_count(&self, kind: Kind) -> usize {
@@ -227,6 +251,28 @@ mod tests {
         directory.remove(Kind::Channel, b"news", Subscriber::Core(2));
         directory.remove(Kind::Pattern, b"n*", Subscriber::Core(1));
         assert_eq!(directory.channel_count(Kind::Channel) + directory.pattern_count(), 0);
+    }
+
+    #[test]
+    fn message_reaches_the_patterns_that_match_its_channel() {
+        let texts = |alphabet: &'static [u8]| {
+            (0..5).flat_map(move |len| {
+                let (base, count) = (alphabet.len(), alphabet.len().pow(len));
+                let text = move |number: usize| {
+                    (0..len).map(|at| alphabet[number / base.pow(at) % base]).collect::<Name>()
+                };
+                (0..count).map(text)
+            })
+        };
+        let (mut directory, patterns) = (Directory::default(), Vec::from_iter(texts(b"ab*?[]\\")));
+        patterns.iter().for_each(|it| directory.add(Kind::Pattern, it, Subscriber::Core(1)));
+        assert_eq!(directory.reach(Kind::Channel, b"").count, 1);
+        for channel in texts(b"ab*").skip(1) {
+            let expected = patterns.iter().filter(|it| glob::matches(it, &channel)).count();
+            assert_eq!(directory.reach(Kind::Channel, &channel).count, expected as u64);
+        }
+        patterns.iter().for_each(|it| directory.remove(Kind::Pattern, it, Subscriber::Core(1)));
+        assert!(directory.is_empty() && directory.subscription_count == 0);
     }
 
     #[test]

@@ -94,6 +94,11 @@ impl Pubsub {
         self.pace_publisher(waiting, connection);
     }
 
+    /// The subscriptions of all clients of this node.
+    pub(crate) fn subscription_count(&self) -> usize {
+        self.directory.subscription_count
+    }
+
     pub(crate) fn count_receivers(&self, kind: Kind, channel: &[u8]) -> u64 {
         self.directory.reach(kind, channel).count
     }

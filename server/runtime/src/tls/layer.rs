@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use base::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
 use base::machine::line_rate::LineRate;
+use base::placement::ActiveCores;
 use replication::link::channel::Channel;
 
 use super::acceptor::{Acceptor, lock};
@@ -127,6 +128,10 @@ impl<M: Machine> Machine for Layer<M> {
     #[inline]
     fn next_request_due_ns(&self) -> Option<u64> {
         self.machine.next_request_due_ns()
+    }
+
+    fn cores_for_clients(&self) -> Option<ActiveCores> {
+        self.machine.cores_for_clients()
     }
 
     #[inline]

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
 use base::machine::line_rate::LineRate;
 use base::machine::tls::HELLO_BEGIN;
+use base::placement::ActiveCores;
 use replication::link::channel::{Binding, Channel};
 
 use super::error::TlsError;
@@ -130,6 +131,10 @@ impl<M: Machine> Machine for NodeLayer<M> {
     #[inline]
     fn next_request_due_ns(&self) -> Option<u64> {
         self.machine.next_request_due_ns()
+    }
+
+    fn cores_for_clients(&self) -> Option<ActiveCores> {
+        self.machine.cores_for_clients()
     }
 
     #[inline]

@@ -1,16 +1,19 @@
 //! A connection whose commands mostly run at one other core moves to that core (ADR 93).
 //!
 //! Gain: its commands need no messages between cores any more. For the same reason, the clients of
-//! an inactive core move to the active ones, and spread out again when more become active.
+//! an inactive core move to the active ones, and spread out again when more become active. New
+//! clients begin on the active cores. Listeners cannot move, so they spread out before they listen.
 //!
 //! Invariant: nothing refers to a connection when it leaves, and no reply is owed to it.
 //! Invariant: a request about clients finds it at the source, or waits for it at the target.
 
 pub(crate) mod state;
 
-use base::limits::RELOCATION_COMMANDS;
+use base::limits::{COMMANDS_AHEAD_MAX, GATHERED_SUBSCRIPTIONS_MAX, RELOCATION_COMMANDS};
 use base::machine::io::{ConnId, MovedClient, Output};
-use base::placement::client_cores;
+use base::placement::{ActiveCores, client_cores};
+use engine::command::property::Property;
+use engine::command::table::find_command;
 use faults::Fault;
 
 use crate::admin::permissions::refresh_login;
@@ -26,20 +29,54 @@ use crate::replica::leadership::Admission;
 /// would bring all network work to one core.
 const SURPLUS_CLIENTS: usize = 8;
 
-/// Suspends a client and offers it to its preferred core. Called when its next commands arrive.
+/// The active cores, if a client that begins there can leave when more become active.
+pub(crate) fn cores_for_clients(core: &Core) -> Option<ActiveCores> {
+    let can_leave = core.context.config.client_move_threshold > 0
+        && core.replication.leadership.admission() == Admission::Local;
+    can_leave.then(|| core.context.active_cores())
+}
+
+/// Suspends a client and offers it to its preferred core. Called when `input` arrives.
 #[cold]
-pub(crate) fn offer(core: &mut Core, connection: &mut Connection) {
+pub(crate) fn offer(core: &mut Core, connection: &mut Connection, input: &[u8]) {
+    let affinity = &mut connection.replies.affinity;
+    let was_gathered = affinity.is_gathered && !affinity.is_relocating();
+    affinity.is_gathered &= connection.commands_total < RELOCATION_COMMANDS;
     // Without a partial command, the runtime cannot borrow the client's buffer during the move.
     let is_idle = connection.may_run() && connection.query.is_empty();
-    if !is_idle || !is_movable(core, connection) {
+    if !is_idle || was_gathered && !begins_listening(core, connection, input) {
+        return;
+    }
+    if !is_movable(core, connection) {
         return;
     }
     let affinity = &mut connection.replies.affinity;
-    if affinity.is_relocating() {
+    if was_gathered {
+        affinity.is_gathered = false;
+        let (all, turn) = (client_cores(core.context.config.cores), next_turn(core));
+        let target = (all.start + turn % all.len()) as u16;
+        if target != core.context.id {
+            suspend(core, connection, target, true);
+        }
+    } else if affinity.is_relocating() {
         relocate(core, connection);
     } else if let Some(target) = affinity.take_result(connection.commands_total) {
         suspend(core, connection, target, false);
     }
+}
+
+/// Whether the input turns tracking on, or subscribes while the node has many subscriptions.
+fn begins_listening(core: &mut Core, connection: &Connection, input: &[u8]) -> bool {
+    let is_crowded = core.pubsub.subscription_count() >= GATHERED_SUBSCRIPTIONS_MAX;
+    let ahead = &mut core.clients.ahead;
+    ahead.peek_into(&core.context, connection, input, COMMANDS_AHEAD_MAX);
+    let mut specs = (0..ahead.count()).filter_map(|at| find_command(ahead.get(at, input).0).ok());
+    specs.any(|it| it.is(Property::SetsTracking) || is_crowded && it.is(Property::Subscribes))
+}
+
+fn next_turn(core: &mut Core) -> usize {
+    core.client_moves.relocations += 1;
+    core.client_moves.relocations - 1 + usize::from(core.context.id)
 }
 
 /// Plans the moves that follow a change of the active cores. An idle client moves with its next
@@ -70,9 +107,7 @@ pub(crate) fn on_cores_changed(core: &mut Core, has_grown: bool) {
 fn relocate(core: &mut Core, connection: &mut Connection) {
     let (active, local_core) = (core.context.active_cores(), core.context.id);
     let groups = client_cores(active.count());
-    let turn = core.client_moves.relocations + usize::from(local_core);
-    core.client_moves.relocations += 1;
-    let target = active.core_of_group(groups.start + turn % groups.len());
+    let target = active.core_of_group(groups.start + next_turn(core) % groups.len());
     // A client whose move fails tries again.
     let retry_at = connection.commands_total + RELOCATION_COMMANDS;
     connection.replies.affinity.relocate_at((target != local_core).then_some(retry_at));

@@ -16,7 +16,7 @@ pub(crate) struct ClientMoves {
     pub(super) expected: usize,
     /// By client id.
     pub(super) awaiting_socket: BTreeMap<u64, Box<Connection>>,
-    /// Counts relocations, which go to the active cores in turn.
+    /// Counts relocations, which go to the cores in turn.
     pub(super) relocations: usize,
     /// While there are any, no client leaves and no offer is accepted.
     pub(super) deferred_requests: Vec<(Requester, CoreRequest)>,

@@ -1,4 +1,4 @@
-use base::limits::{CORE_CALM_NS, CORE_TRIAL_NS, RELOCATION_COMMANDS};
+use base::limits::{CORE_CALM_NS, CORE_TRIAL_NS, GATHERED_SUBSCRIPTIONS_MAX, RELOCATION_COMMANDS};
 
 use crate::sim::manual_node::{ManualDriver, client, config, key};
 use crate::sim::node::QueuedInput;
@@ -94,6 +94,27 @@ fn clients_gather_on_the_active_cores_and_spread_out_again() {
     activate(driver, 2);
     talk(driver);
     assert_eq!(figure(driver, "quoring_moved_clients"), 6);
+}
+
+#[test]
+fn trackers_and_many_subscribers_leave_the_active_core_before_they_listen() {
+    let subscribers = GATHERED_SUBSCRIPTIONS_MAX as u32;
+    let driver = &mut start(4, 0);
+    let mut begin = |numbers: std::ops::Range<u32>, words: &[&str]| {
+        let bulks = String::from_iter(words.iter().map(|it| format!("${}\r\n{it}\r\n", it.len())));
+        for number in numbers {
+            driver.node.add(0, QueuedInput::Accepted(client(number)));
+            driver.send(number, format!("*{}\r\n{bulks}", words.len()).into());
+            driver.settle();
+            assert!(driver.text(number).starts_with(['+', '*']));
+        }
+        figure(driver, "quoring_moved_clients")
+    };
+    assert_eq!(begin(ADMIN..10, &["PING"]), 0);
+    assert_eq!(begin(10..14, &["CLIENT", "TRACKING", "ON"]), 3);
+    assert_eq!(begin(20..20 + subscribers, &["SUBSCRIBE", "news"]), 3);
+    assert_eq!(begin(50..54, &["SUBSCRIBE", "news"]), 6);
+    assert_eq!(ask(driver, ADMIN, "PUBLISH news x"), format!(":{}\r\n", subscribers + 4));
 }
 
 #[test]
