@@ -105,8 +105,12 @@ impl World {
 
     /// A refusal for want of a leader is accepted as in the main workload.
     fn has_cause_to_refuse(&self, text: &str) -> bool {
+        // Unless shards are ordered, a failover may keep a write and lose the entry of an earlier
+        // command on another shard.
+        let is_unordered = self.plan.features.choice(Feature::OrderedWrites) == Some(false);
         let causes = [
             (IN_DOUBT, !self.has_only_hand_overs()),
+            ("lost before it replied", is_unordered && !self.has_only_hand_overs()),
             ("OOM ", self.plan.features.has(Feature::Eviction)),
             ("MISCONF ", self.may_have_lacked_space()),
             ("BUSY ", self.may_be_busy()),
