@@ -20,6 +20,9 @@ from pathlib import Path
 from statistics import median
 from string import Template
 
+import wide
+import wide_rig
+from hits import free_port
 from measuring import (
     ANY_CPU,
     GET,
@@ -38,8 +41,8 @@ from measuring import (
 )
 from page import OWN, Figures, Row, line_plot, ratio_plot, table
 from saving import resident_bytes
-from servers import Server, await_ready, await_reply, spawn
-from shared import Load, Target, add_keys, alone, compare, start_target
+from servers import Server, await_ready, await_reply, peer_path, spawn
+from shared import Load, Target, add_keys, alone, compare, run_bench, start_target
 from volumes import checkpoints, cluster_cores, latency, volumes, zones
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -78,11 +81,13 @@ ENTRIES = {
 SHAPES = [(50, 16), (50, 1), (1, 1)]
 OPERATIONS = {"get": "GET", "set": "SET", "multi": "transaction", "script": "script"}
 CLIENTS = {"lone": "lone client", "shared": "shared connection"}
-
-
-def default_settings(server: Server) -> str:
-    cores = re.findall(r"^cores:(\d+)", server.client.run("INFO").decode(), re.MULTILINE)[0]
-    return f"default settings ({cores} cores)"
+MORE_CORES = "`cores-max 8`"
+FLOOR_LOADS = {
+    "lone": {"p50": "median µs"},
+    "shared": {"p50": "median µs", "p99": "p99 µs"},
+    "50x1": {"rate": "requests/s"},
+    "50x16": {"rate": "requests/s"},
+}
 
 
 def defaults(section: Section) -> Iterator[Row]:
@@ -97,8 +102,63 @@ def defaults(section: Section) -> Iterator[Row]:
         work = partial(load, section.scaled(requests), f"-P {depth} {SET}", cpus=ANY_CPU)
         rates = section.compare(servers | control, work, 15)["rate"]
         section.fields[f"ceiling_{depth}"] = f"{rates.pop('control') / rates[VALKEY]:.2f}"
-        headline = f"durable SET/s, {default_settings(servers[OWN])}, {pipelines}"
-        yield Row(f"50x{depth}", rates, True, headline)
+        headline = f"durable SET/s, default settings, {pipelines}"
+        yield Row(f"SET, 50x{depth}", rates, True, headline)
+    for clients in (4, 50):
+        work = partial(load, section.scaled(20_000), f"-c {clients} -P 1 {GET}", cpus=ANY_CPU)
+        yield Row(f"GET, {clients}x1", section.compare(servers, work, 9)["rate"], True)
+
+
+def floor(section: Section) -> Iterator[Row]:
+    servers = section.start_all(True, ANY_CPU)
+    servers[MORE_CORES] = section.start(OWN, True, "--cores-max 8", ANY_CPU)
+    # Polling shortens a lone request, but may take the client's processor.
+    floors = {f"floor {poll_us}": start_floor(section, poll_us) for poll_us in (0, 300)}
+    for client, kinds in FLOOR_LOADS.items():
+        found = section.compare(servers | floors, partial(set_through, section, client), 7)
+        for kind, name in kinds.items():
+            figures, best, power = found[kind], *((max, 1) if kind == "rate" else (min, -1))
+            peer, limit = (best(figures[it] for it in names) for names in (PEERS, floors))
+            shown = {OWN: figures[OWN], MORE_CORES: figures[MORE_CORES]}
+            shown |= {"best peer": peer, "floor": limit}
+            shown["ratio to the peer"] = (figures[OWN] / peer) ** power
+            shown["ratio to the floor"] = (figures[OWN] / limit) ** power
+            section.fields[f"floor_{client}_{kind}"] = f"{shown['ratio to the floor']:.2f}"
+            yield Row(f"{CLIENTS.get(client, client)}, {name}", shown)
+
+
+def set_through(section: Section, client: str, server: Server) -> Figures:
+    return run_bench(section, Load("set", client, seconds=0.6), server.port)
+
+
+def start_floor(section: Section, poll_us: int) -> Server:
+    port = free_port()
+    words = [section.options.programs / "floor", port, 1, poll_us, section.new_directory()]
+    process = subprocess.Popen(list(map(str, words)), stdout=subprocess.DEVNULL)
+    section.stack.enter_context(process)
+    section.stack.callback(process.kill)
+    return await_ready(process.pid, port)
+
+
+def wide_cells(section: Section) -> Iterator[Row]:
+    program = str(section.options.programs / "quoring")
+    names = {OWN: wide_rig.OWN, MORE_CORES: f"{wide_rig.OWN}-also"}
+    programs = {names[OWN]: [program], names[MORE_CORES]: [program, "--cores-max", "8"]}
+    programs |= {name: [peer_path(name)] for name in PEERS.values()}
+    ratios = []
+    cells = wide.measure_all(programs, "idle|list" if section.options.smoke else "")
+    for cell, found in cells:
+        shown = {OWN: found[names[OWN]].cost}
+        shown["best peer"] = min(found[name].cost for name in PEERS.values())
+        shown["ratio"] = shown["best peer"] / shown[OWN]
+        shown[f"ratio with {MORE_CORES}"] = shown["best peer"] / found[names[MORE_CORES]].cost
+        ratios += [list(shown.values())[2:]] * (cell not in wide.MEMORY)
+        yield Row(cell, shown)
+    default, more_cores = zip(*ratios, strict=True)
+    figures = {"median": median(default), "worst": min(default), "more": median(more_cores)}
+    section.fields |= {f"wide_{name}": f"{figure:.2f}" for name, figure in figures.items()}
+    section.fields["wide_count"] = str(len(default))
+    section.fields["wide_losses"] = str(sum(ratio < 1 for ratio in default))
 
 
 def client_rows(section: Section, targets: dict[str, Target], settings: str = "") -> Iterator[Row]:
@@ -120,7 +180,7 @@ def client_rows(section: Section, targets: dict[str, Target], settings: str = ""
 def clients(section: Section) -> Iterator[Row]:
     servers = section.start_all(True, ANY_CPU)
     targets = {name: alone(server) for name, server in servers.items()}
-    yield from client_rows(section, targets, default_settings(servers[OWN]))
+    yield from client_rows(section, targets, "default settings")
 
 
 def cluster_clients(section: Section) -> Iterator[Row]:
@@ -262,7 +322,8 @@ def restart(section: Section) -> Iterator[Row]:
 
 # The heading of each table, and whether it has a ratio.
 SECTIONS = {
-    defaults: ("SET/s", True),
+    defaults: ("requests/s", True),
+    floor: ("durable SET", False),
     applications: ("operations/s", True),
     clients: ("µs", True),
     cluster_clients: ("three nodes, µs", False),
@@ -274,12 +335,21 @@ SECTIONS = {
     failover: ("seconds", False),
     latency: ("p99 of SET, ms", False),
     commands: ("CPU µs per request", True),
+    wide_cells: ("CPU µs per operation, or bytes per entry", False),
     variants: ("50x16", False),
     memory: ("bytes per entry", True),
     restart: ("seconds", True),
     # Last, since it leaves this process in another network namespace.
     zones: ("ms", False),
 }
+
+README_SUMMARY = """
+Without pipelining, a durable SET reaches $floor_50x1_rate of the \
+[physical floor](docs/reference/performance.md#the-floor) with 50 clients, and \
+$floor_lone_p50 with one.
+Over $wide_count [other loads](docs/reference/performance.md#other-features), the ratio of CPU \
+time has a median of $wide_median. It is below 1 for $wide_losses of them, and $wide_worst at worst.
+"""
 
 
 def conditions(options: argparse.Namespace) -> dict[str, str]:
@@ -309,6 +379,7 @@ def write(out: Path, fields: dict[str, str], rows: dict[str, list[Row]]) -> None
     (folder / "performance-latency.svg").write_text(line_plot(title, rows["latency"]))
     shown = [row._replace(label=row.headline) for row in sum(rows.values(), []) if row.headline]
     summary = f"{fields['warning']}\n{table('', shown)}\n\nMeasured on: {fields['machine']}.\n"
+    summary += Template(README_SUMMARY).substitute(fields)
     mark = "<!-- benches/peers/report.py -->"
     before, _, after = (ROOT / "README.md").read_text().split(mark)
     (out / "README.md").write_text(mark.join([before, f"\n{summary}\n", after]))
@@ -316,7 +387,7 @@ def write(out: Path, fields: dict[str, str], rows: dict[str, list[Row]]) -> None
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", type=Path, help="directory with quoring and quoring-bench")
+    parser.add_argument("programs", type=Path, help="directory with the built programs")
     parser.add_argument("--build", default="release profile", help="the build, for the page")
     parser.add_argument("--dir", default="/var/tmp", help="a directory on the disk to measure")
     parser.add_argument("--out", type=Path, default=ROOT, help="write there, not to the checkout")
@@ -325,7 +396,7 @@ def main() -> None:
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("the loop devices and network namespaces need root")
-    for program in ("quoring", "quoring-bench"):
+    for program in ("quoring", "quoring-bench", "floor"):
         if not (options.programs / program).is_file():
             parser.error(f"{options.programs} has no {program}: build it first")
     fields, rows = conditions(options), {}

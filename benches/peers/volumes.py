@@ -14,7 +14,18 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from measuring import KEYS, SET, VALKEY, Section, fill, leader_of, load, start_cluster
+from measuring import (
+    KEYS,
+    SET,
+    VALKEY,
+    Section,
+    fill,
+    leader_of,
+    load,
+    pinned,
+    start_cluster,
+    start_nodes,
+)
 from page import OWN, Figures, Row
 from regions import Network, host
 from servers import Server, await_ready, spawn
@@ -97,6 +108,8 @@ def cluster_cores(section: Section) -> Iterator[Row]:
         label: start_cluster(fast, cores, "0")[1]
         for label, cores in (("1 core", 1), ("8 cores", 8))
     }
+    by_load = [*pinned("0"), fast.options.programs / "quoring", "--cores-max", 8, "--dir"]
+    clusters["`cores-max 8`"] = start_nodes(fast, lambda: [*by_load, fast.new_directory()])[1]
 
     def work(leader: Server) -> Figures:
         nodes = next(it for it in clusters.values() if leader in it)

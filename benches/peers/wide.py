@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Features that no other benchmark times, as ratios to the best peer. Above 1, Quoring is ahead.
 
-    wide.py [--quoring PATH] [--only REGEX] [--rounds 3] [--also "--cores 8"] [--list]
+    wide.py [--quoring PATH] [--only REGEX] [--rounds 3] [--also "--cores-max 8"] [--list]
 
 The figure is the server's CPU time for an operation, as the median of alternating rounds. `wall`
 is the same ratio for elapsed time. This client is slow, so `wall` shows only waits in the server.
@@ -41,6 +41,7 @@ from wide_rig import (
     start_servers,
 )
 
+FIRST_PORT = 28800
 KEYS = 50_000
 
 rng = random.Random(7)
@@ -128,9 +129,10 @@ def listeners(
     name: str, count: int, subscription: Command, messages: int, senders: Callable[[], list[Client]]
 ) -> Cell:
     """An operation is one message, with its delivery to all subscribers."""
+    greeting = [(subscription[0], name) for name in subscription[1:]]
 
     def clients() -> list[Client]:
-        return [Client(replay([(b"", messages)]), [subscription]) for _ in range(count)] + senders()
+        return [Client(replay([(b"", messages)]), greeting) for _ in range(count)] + senders()
 
     return Cell(name, messages, clients)
 
@@ -400,6 +402,11 @@ def other_command_cells() -> Iterator[Cell]:
     def texts() -> Iterator[Command]:
         return (("SET", f"c:{it}", text(400)) for it in range(3))
 
+    def counters() -> Iterator[Command]:
+        return (("PFADD", f"c:{it % 3}", *(text(10) for _ in range(1_000))) for it in range(60))
+
+    fractions = collections("ZADD", 3, 1_000, lambda it: (rng.random(), f"member:{it}"))
+    integers = collections("SADD", 3, 400, lambda it: (it * 7,))
     large_sets, large_sorted, large_hashes = sets(3, 3_000), sorted_sets(3, 3_000), hashes(3, 3_000)
     for name, operation, data in (
         ("SUNION", combine("SUNION"), large_sets),
@@ -414,6 +421,11 @@ def other_command_cells() -> Iterator[Cell]:
         ("HRANDFIELD 500", on("HRANDFIELD", 3, 500), large_hashes),
         ("HSCAN", on("HSCAN", 3, 0, "COUNT", 1_000), large_hashes),
         ("COPY of a hash", on("COPY", 3, "out", "REPLACE"), large_hashes),
+        ("COPY of a list", on("COPY", 3, "out", "REPLACE"), lists(3, 3_000)),
+        ("SORT STORE", on("SORT", 3, "STORE", "out"), lists(3, 3_000)),
+        ("ZRANGE of fractions", on("ZRANGE", 3, 0, -1, "WITHSCORES"), fractions),
+        ("SINTER of integers", lambda: [("SINTER", "c:0", "c:1")], integers),
+        ("PFCOUNT of three", combine("PFCOUNT"), counters),
         ("LPOS", on("LPOS", 3, "absent"), lists(3, 30_000)),
         ("XRANGE", on("XRANGE", 1, "-", "+"), entries),
         ("LCS", lambda: [("LCS", "c:0", "c:1")], texts),
@@ -424,6 +436,7 @@ def other_command_cells() -> Iterator[Cell]:
         ("MGET 10", lambda: [("MGET", *(key() for _ in range(10)))], strings()),
         ("MSET 5", lambda: [("MSET", *(it for _ in range(5) for it in (key(), text(16))))], tuple),
         ("INCRBYFLOAT", on("INCRBYFLOAT", 1_000, 1.25), tuple),
+        ("HINCRBYFLOAT", on("HINCRBYFLOAT", 1_000, "sum", 0.1), tuple),
         ("APPEND", on("APPEND", 1_000, "a line of a log"), tuple),
         ("BITFIELD", on("BITFIELD", 1_000, "INCRBY", "u8", "#9", 1), tuple),
         ("PFADD", lambda: [("PFADD", key("c", 100), text(12))], tuple),
@@ -488,6 +501,8 @@ def message_cells() -> Iterator[Cell]:
     yield listeners("pubsub: 100 subscribers 1x1", 100, news, 200, loop("1x1", 200, publish))
     yield listeners("pubsub: 100 subscribers 4x16", 100, news, 2_560, loop("4x16", 2_560, publish))
     yield listeners("pubsub: SET, PUBLISH 4x16", 2, news, 1_280, loop("4x16", 1_280, announce))
+    rooms = ("PSUBSCRIBE", "new?", *(f"room:{it}:*" for it in range(1_000)))
+    yield listeners("pubsub: 1,000 patterns 4x16", 1, rooms, 6_400, loop("4x16", 6_400, publish))
     writers = loop("20x16", 16_000, lambda: [("SET", key(), text(64))])
     events = listeners(
         "pubsub: key events 20x16", 1, ("PSUBSCRIBE", "__keyevent@*"), 16_000, writers
@@ -549,23 +564,43 @@ def growth(server: Server, entries: int, commands: list[Command]) -> Figures:
     return Figures((server.resident_bytes() - before) / entries)
 
 
+def measure_all(
+    programs: dict[str, list[str]], only: str, rounds: int = 3, port: int = FIRST_PORT
+) -> Iterator[tuple[str, dict[str, Figures]]]:
+    """The figures of each server, for the cells whose names match `only`."""
+    wanted = re.compile(only).search
+    cells = [cell for cell in all_cells() if wanted(cell.name)]
+    if cells or wanted("idle"):
+        with ExitStack() as stack:
+            servers = start_servers(stack, programs, port)
+            if wanted("idle"):
+                yield "idle: one second", idle(servers)
+            while cells:
+                cell = cells.pop(0)
+                yield cell.name, measure(cell, servers, rounds)
+    for name in filter(wanted, MEMORY):
+        entries, commands = MEMORY[name][0], list(MEMORY[name][1]())
+        with ExitStack() as stack:
+            servers = start_servers(stack, programs, port, is_durable=False)
+            yield name, {label: growth(it, entries, commands) for label, it in servers.items()}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quoring", default="target/release/quoring")
     parser.add_argument("--flags", default="", help="for the first Quoring server")
-    parser.add_argument("--also", default="--cores 8", help="flags of a second Quoring server")
+    parser.add_argument("--also", default="--cores-max 8", help="flags of a second Quoring server")
     parser.add_argument("--peers", default="valkey-9.1,redis-8.8")
     parser.add_argument("--only", default="", help="a regular expression for the cells' names")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--port", type=int, default=28800, help="the first of ten")
+    parser.add_argument("--port", type=int, default=FIRST_PORT, help="the first of ten")
     parser.add_argument("--list", action="store_true")
     options = parser.parse_args()
-    wanted = re.compile(options.only).search
-    cells = [cell for cell in all_cells() if wanted(cell.name)]
     if options.list:
-        return print(*(cell.name for cell in cells), *filter(wanted, MEMORY), sep="\n")
+        names = [*(cell.name for cell in all_cells()), *MEMORY]
+        return print(*filter(re.compile(options.only).search, names), sep="\n")
     programs = {OWN: [options.quoring, *options.flags.split()]}
     if options.also:
         programs[f"{OWN}-also"] = [options.quoring, *options.also.split()]
@@ -573,20 +608,8 @@ def main() -> None:
     heading = "".join(f"{name.removeprefix(OWN + '-'):>12}" for name in programs)
     print(f"{'CPU µs an operation; bytes an entry':36}{heading}   ratio (wall)", end="")
     print("     also (wall)" if options.also else "", flush=True)
-    if cells or wanted("idle"):
-        with ExitStack() as stack:
-            servers = start_servers(stack, programs, options.port)
-            if wanted("idle"):
-                print(row("idle: one second", idle(servers)), flush=True)
-            while cells:
-                cell = cells.pop(0)
-                print(row(cell.name, measure(cell, servers, options.rounds)), flush=True)
-    for name in filter(wanted, MEMORY):
-        entries, commands = MEMORY[name][0], list(MEMORY[name][1]())
-        with ExitStack() as stack:
-            servers = start_servers(stack, programs, options.port, is_durable=False)
-            found = {label: growth(it, entries, commands) for label, it in servers.items()}
-            print(row(name, found), flush=True)
+    for name, found in measure_all(programs, options.only, options.rounds, options.port):
+        print(row(name, found), flush=True)
 
 
 if __name__ == "__main__":
