@@ -238,7 +238,7 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<Extended> {
     }
     if let (..=38, -18..=0) = (digits.len(), exponent) {
         let numerator = digits.iter().fold(0, |sum, digit| sum * 10 + u128::from(digit - b'0'));
-        // The denominator has at most 60 bits, so the quotient has more than the 66 that rounding needs.
+        // The denominator has at most 60 bits, so the quotient has the 66 that rounding needs.
         let (shift, denominator) = (numerator.leading_zeros(), 10_u128.pow(-exponent as u32));
         let (quotient, rest) =
             ((numerator << shift) / denominator, (numerator << shift) % denominator);

@@ -525,7 +525,7 @@ listed_enum! {
         LongTurnEndsHandover,
         /// A follower's own long turn excuses its leader's silence for a whole election timeout.
         OwnTurnExcusesLeader,
-        /// A forwarded read of several cores' keys runs outside a round, so its reply is not logged.
+        /// A forwarded read of several cores' keys takes no round, so its reply is not logged.
         ScatteredReadUnlogged,
         /// Each part of a pipeline waits anew for a leader.
         PipelineWaitsAgain,

@@ -215,10 +215,12 @@ impl Replication {
     /// On each tick: refreshes the peer set. The coordinator also gossips and checks health.
     pub(crate) fn drive_peers(&mut self, context: &mut Context, store: &mut Store) {
         self.sample_replicas(context);
+        // Every change of the active cores sets `members_changed`, and must not delay the links.
+        if std::mem::take(&mut self.membership.peers_changed) {
+            self.sync_links_with_peers();
+        }
         if self.membership.members_changed {
             self.refresh_core_members(context);
-        } else if std::mem::take(&mut self.membership.peers_changed) {
-            self.sync_links_with_peers();
         }
         if self.links.told_removed {
             self.membership.on_removed(context);

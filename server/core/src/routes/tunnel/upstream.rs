@@ -86,10 +86,10 @@ impl Tunnels {
             Upstream::None if is_in_doubt || replication.delays_new_tunnels(context) => {}
             // No new connection is opened during shutdown.
             Upstream::None if tunnel.has_work() && !context.lifecycle.is_draining() => {
-                let Some((leader, address)) =
-                    leader.and_then(|node| Some((node, replication.links.address_of(node)?)))
-                else {
-                    return;
+                let Some(leader) = leader else { return };
+                // After a start, this core may learn of the leader before it has its address.
+                let Some(address) = replication.links.address_of(leader) else {
+                    return self.wake_by(now_ns + TUNNEL_RETRY_NS_MIN);
                 };
                 if now_ns < tunnel.retry_ns {
                     return self.wake_by(tunnel.retry_ns);
