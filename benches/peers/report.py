@@ -347,7 +347,7 @@ README_SUMMARY = """
 Without pipelining, a durable SET reaches $floor_50x1_rate of the \
 [physical floor](docs/reference/performance.md#the-floor) with 50 clients, and \
 $floor_lone_p50 with one.
-Over $wide_count [other loads](docs/reference/performance.md#other-features), the ratio of CPU \
+Across $wide_count [other loads](docs/reference/performance.md#other-features), the ratio of CPU \
 time has a median of $wide_median. It is below 1 for $wide_losses of them, and $wide_worst at worst.
 """
 
