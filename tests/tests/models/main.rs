@@ -3,8 +3,10 @@
 
 mod claims;
 mod effects;
+mod fences;
 mod forwarding;
 mod lease;
+mod messages;
 mod prefixes;
 mod read_points;
 mod reassignment;
