@@ -16,7 +16,7 @@
 //! | 9 | time series, sketches, suggestions, synonyms, index options; splits with an archive |
 //! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
 //! | 11 | notices of long turns; LOADING; removals of ranges; logged cuts of spread leaders |
-//! | 12 | the password for copies; deletions of missing keys after a flush |
+//! | 12 | the password for copies; deletions of missing keys; logged messages; fences |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -37,6 +37,8 @@ impl Version {
     pub const NEWEST: Version = Version(12);
     /// A leader takes each node's `user` lines, and keeps a record of the password for copies.
     pub const REVOCATIONS: Version = Version(12);
+    /// Pub/Sub messages are logged, and a fence settles a tunnel without an election.
+    pub const SEAMLESS_FAILOVER: Version = Version(12);
 
     /// Encodes the version minus 1.
     pub fn encode(self) -> [u8; 2] {

@@ -54,6 +54,8 @@ pub struct Shard {
     /// At a standby: the position in the archive that it follows.
     pub upstream: Option<Box<[u8]>>,
     pub notices: Notices,
+    /// Some outcomes of the open entry are Pub/Sub messages, which the server must collect.
+    pub has_messages: bool,
     pub waiters: Waiters,
     pub watched: Watched,
     pub stats: ShardStats,
@@ -115,6 +117,7 @@ impl Shard {
             system: System::default(),
             upstream: None,
             notices: Notices::default(),
+            has_messages: false,
             waiters: Waiters::default(),
             watched: Watched::default(),
             stats: ShardStats::default(),

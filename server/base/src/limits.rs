@@ -385,6 +385,14 @@ pub const HANDOVER_DRAIN_NS_MAX: u64 = 1_000_000_000;
 pub const RESUBSCRIBE_QUIET_NS_MIN: u64 = 500_000_000;
 pub const RESUBSCRIBE_PERIODS_MAX: u64 = 4;
 
+/// The recent messages that each node keeps for subscribers whose leader fails: a fifth of a second
+/// of the fastest publishers. With `maxmemory` it is at most a 64th of that, and at least the minimum.
+pub const MESSAGE_BACKLOG_BYTES_MAX: usize = 32 << 20;
+pub const MESSAGE_BACKLOG_BYTES_MIN: usize = 1 << 20;
+
+/// How long a leader's notice of progress is given to reach all subscribers.
+pub const MESSAGE_PROGRESS_NS: u64 = 1_000_000_000;
+
 /// The channels in one command that restores a subscriber, which then takes under a millisecond.
 pub const RESUBSCRIBED_NAMES_MAX: usize = 1000;
 
@@ -688,13 +696,14 @@ pub const TUNNEL_RETRIES_DOUBLED_MAX: u32 = 5;
 /// Shutdown timeout for replies to proxied commands. They arrive promptly unless quorum is lost.
 pub const TUNNEL_DRAIN_NS_MAX: u64 = 5_000_000_000;
 
-/// The logged reply of a write: a large job of a queue. With a larger one, the client is
-/// disconnected if the leader fails before the reply has arrived.
-pub const OUTCOME_REPLY_BYTES_MAX: usize = 256 << 10;
+/// The logged reply of a forwarded command. A follower passes a reply of up to this size to its
+/// client only as a whole, so that a failover can replace it.
+pub const OUTCOME_REPLY_BYTES_MAX: usize = 1 << 20;
 
-/// The logged reply of a command that changes nothing, in a pipeline with writes. It covers a
-/// session or a cached fragment. Whole pages would make reads fill the log faster than writes do.
-pub const OUTCOME_READ_BYTES_MAX: usize = 8 << 10;
+/// A client's replies above the first size may enter the log at the second size per second. Beyond
+/// that rate its reads and writes take turns, so that the replies need not be logged.
+pub const OUTCOME_LARGE_BYTES_MIN: usize = 8 << 10;
+pub const OUTCOME_LARGE_BYTES_PER_S: u64 = 4 << 20;
 
 /// A reply of up to this size is logged even in an entry that is already large.
 pub const OUTCOME_BRIEF_BYTES_MAX: usize = 1 << 10;

@@ -68,3 +68,49 @@ fn writers_at_followers_get_exact_replies_when_the_leader_is_killed() {
     };
     assert!(followers.into_iter().map(count).sum::<u64>() > 0, "writes were in flight");
 }
+
+/// A publisher at each follower sends commands and scripts, and is its own subscriber. Its large
+/// read precedes a write, and the leader is killed with such a pipeline in flight.
+#[test]
+fn shared_connection_gets_each_reply_and_message_once_when_the_leader_is_killed() {
+    const ROUNDS: u64 = 200;
+    let mut cluster = Cluster::start(3).unwrap();
+    let leader = cluster.leader().unwrap();
+    let page = "p".repeat(100_000);
+    let script = "redis.call('publish', ARGV[1], ARGV[2]); return redis.call('incr', KEYS[1])";
+    let mut clients = [1, 2].map(|offset| {
+        let mut client = Client::connect(cluster.addresses()[(leader + offset) % 3]).unwrap();
+        for command in [&format!("SET page {page}"), "HELLO 3", &format!("SUBSCRIBE c{offset}")] {
+            run_when_led(&mut client, command).unwrap();
+        }
+        (client, format!("c{offset}"), Vec::new(), Vec::new())
+    });
+    for round in 1..=ROUNDS {
+        let texts = [2 * round - 1, 2 * round].map(|number| number.to_string());
+        for (client, name, ..) in &mut clients {
+            let commands: [&[&str]; 3] = [
+                &["PUBLISH", name, &texts[0]],
+                &["GET", "page"],
+                &["EVAL", script, "1", name, name, &texts[1]],
+            ];
+            client.send_raw(&Vec::from_iter(commands.into_iter().flat_map(encode))).unwrap();
+        }
+        if round == ROUNDS / 2 {
+            cluster.kill(leader).unwrap();
+        }
+        for (client, name, messages, replies) in &mut clients {
+            for _ in 0..5 {
+                let frame = client.read().unwrap().flat();
+                match frame.strip_prefix(&format!("message {name} ")) {
+                    Some(number) => messages.push(number.parse::<u64>().unwrap()),
+                    None => replies.push(frame),
+                }
+            }
+            assert!(replies[1..] == [page.clone(), round.to_string()], "round {round}");
+            replies.clear();
+        }
+    }
+    for (_, _, messages, _) in clients {
+        assert_eq!(messages, Vec::from_iter(1..=2 * ROUNDS));
+    }
+}

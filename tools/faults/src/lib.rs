@@ -217,6 +217,24 @@ listed_enum! {
         CachingForgotten,
         /// A PUBLISH is sent again although subscribers have moved from the leader that had it.
         PublishedTwice,
+        /// A subscriber that returns after a failover gets none of the messages that it has missed.
+        BacklogSkipped,
+        /// A subscriber returns although its leader lacks some of the messages since it left.
+        BacklogAssumedWhole,
+        /// A leader logs no message without receivers, although subscribers may be on their way.
+        AbsentSubscribersIgnored,
+        /// A follower sends a PUBLISH again although the log has its message.
+        LoggedMessageRepeated,
+        /// A script's messages are logged before those of an earlier PUBLISH of its connection.
+        MessageOvertaken,
+        /// A deposed leader answers a PUBLISH whose message is lost, and does not send it again.
+        LostMessageAnswered,
+        /// A leader answers a fence while a tunnel that the fence names can still run commands.
+        FencedTunnelRuns,
+        /// A leader accepts the numbering of a tunnel that its follower has already given up.
+        FencedTunnelAccepted,
+        /// A write is forwarded while a read is in flight whose reply the log will not have.
+        UnloggedReadOvertaken,
         /// Replies leave although the lease has ended since their commands ran.
         RepliesUnleased,
         /// A deposed leader keeps its uncommitted effects.

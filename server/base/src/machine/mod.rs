@@ -1,7 +1,7 @@
 //! The interface between a core (a deterministic state machine) and the runtime or a simulator.
 //!
 //! - [`io`]: inputs and outputs. [`host`]: synchronous calls. [`known_peers`]: peer identities.
-//! - [`node`], with [`totals`]: the state that the cores share.
+//! - [`node`], with [`totals`] and [`messages`]: the state that the cores share.
 //! - [`line_rate`]: log rate limiting. [`rdb_transfer`]: the reply to SYNC.
 //! - [`exchange`]: MIGRATE's requests. [`founding`]: a standalone server becomes a cluster.
 //! - [`tls`]: TLS settings and statistics. [`large`]: work for a background thread.
@@ -22,6 +22,7 @@ pub mod known_peers;
 pub mod large;
 pub mod limits;
 pub mod line_rate;
+pub mod messages;
 pub mod node;
 pub mod online_split;
 pub mod rdb_transfer;

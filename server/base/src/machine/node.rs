@@ -1,12 +1,13 @@
 //! The state that the cores of a node share in memory. It lasts from a start to the next stop.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use engine::keyspace::LeadHistory;
 use engine::keyspace::series::links::LinkTable;
 
 use super::busy::BusyNodes;
+use super::messages::MessageClock;
 use super::totals::NodeTotals;
 
 pub struct Node {
@@ -21,6 +22,9 @@ pub struct Node {
     pub series_links: Arc<LinkTable>,
     /// With spread leaders: the shards that this node has led, for the cursors of scans.
     pub lead_history: OnceLock<Arc<LeadHistory>>,
+    pub messages: MessageClock,
+    /// The cluster version of shard 0's group, or 0 before the coordinator has seen it.
+    pub cluster_version: AtomicU16,
 }
 
 impl Default for Node {
@@ -33,6 +37,8 @@ impl Default for Node {
             totals: NodeTotals::default(),
             series_links: Arc::default(),
             lead_history: OnceLock::new(),
+            messages: MessageClock::default(),
+            cluster_version: AtomicU16::new(0),
         }
     }
 }

@@ -119,7 +119,7 @@ pub(crate) fn publish_switch_master(
             reply.push(fields.len());
             fields.iter().for_each(|field| reply.bulk(field));
         };
-        if subscriptions.names(Kind::Channel).contains(SWITCH_CHANNEL) {
+        if subscriptions.since(Kind::Channel, SWITCH_CHANNEL).is_some() {
             push(&[b"message", SWITCH_CHANNEL, message.as_bytes()]);
         }
         for pattern in subscriptions.names(Kind::Pattern) {

@@ -51,6 +51,8 @@ pub(crate) enum QueuedWork {
         waiter: Waiter,
     },
     Unwatch(Vec<UnwatchedKey>),
+    /// The coordinator has Pub/Sub messages to log in this shard.
+    Messages,
     /// At a follower: the shard advances to a new read point.
     ApplyThrough(replication::ids::Index),
 }

@@ -1,25 +1,24 @@
 //! A client's messages that wait until its earlier writes are released (ADR 23).
 
 use super::Connection;
-use super::publication::{HeldMessage, Publication};
-use super::replies::kept::Trace;
+use super::publication::{HeldMessage, Publication, Slot, Source};
 
 impl Connection {
-    /// `is_answered`: the message's command has its reply already, or gets none.
-    pub(crate) fn hold_message(&mut self, publication: Publication, is_answered: bool) {
+    pub(crate) fn hold_message(&mut self, publication: Publication, source: Source, slot: Slot) {
         self.messages.bytes += publication.bytes();
         self.messages.queue.push_back(HeldMessage {
             publication,
-            has_slot: !is_answered,
+            slot,
+            source,
             segment_count: self.replies.segment_counts().1,
             follows_silent_commands: !self.unreleased.is_empty(),
-            number: self.replies.origin.count,
         });
-        if !is_answered {
+        if let Slot::Receivers(_) = slot {
             self.replies.expect_receivers();
         }
     }
 
+    /// Whether the replies before the first held message are ready to be sent.
     #[inline]
     pub(crate) fn has_due_message(&self) -> bool {
         self.messages.queue.front().is_some_and(|first| {
@@ -28,21 +27,23 @@ impl Connection {
         })
     }
 
-    /// Takes the first message if it is due. The caller must publish it, and answer its command.
+    /// Takes the first message if it is due. The caller must publish it, and fill its slot.
     pub(crate) fn take_due_message(&mut self, released: &[u64]) -> Option<HeldMessage> {
-        if self.messages.is_empty() {
-            return None;
-        }
+        let first = self.messages.queue.front()?;
+        let (segment_count, follows_silent) = (first.segment_count, first.follows_silent_commands);
         self.has_unreleased(released);
-        let message = self.has_due_message().then(|| self.messages.pop())??;
-        self.keep_trace_of(message.number, || Trace::Published);
-        Some(message)
+        let checked = &mut self.messages.checked_segments;
+        *checked = self.replies.skip_released(*checked..segment_count, released);
+        let is_due = *checked >= segment_count && (!follows_silent || self.unreleased.is_empty());
+        is_due.then(|| self.messages.pop())?
     }
-}
 
-impl HeldMessage {
-    /// The position of the slot for its command's reply, if it has one.
-    pub(crate) fn slot(&self) -> Option<u64> {
-        self.has_slot.then_some(self.segment_count)
+    /// Gives the reply that has waited for a message.
+    pub(crate) fn fill_message_slot(&mut self, slot: Slot, receivers: u64) {
+        match slot {
+            Slot::None => {}
+            Slot::Receivers(segment) => self.replies.answer_receivers(segment, receivers),
+            Slot::Batch(_, segment) => self.replies.open_batch(segment),
+        }
     }
 }

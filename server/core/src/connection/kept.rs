@@ -68,7 +68,7 @@ impl Connection {
         self.keep_trace_of(self.replies.origin.count, trace);
     }
 
-    pub(super) fn keep_trace_of(&mut self, number: u64, trace: impl FnOnce() -> Trace) {
+    pub(crate) fn keep_trace_of(&mut self, number: u64, trace: impl FnOnce() -> Trace) {
         let kept = &mut self.replies.kept;
         if kept.boundaries.is_empty() {
             return;

@@ -551,7 +551,17 @@ impl Connection {
             Waiting::Login { .. } => self.sync.is_running,
             _ => true,
         };
-        !(has_begun || self.has_unreleased(released) || self.replies.has_ready())
+        !(has_begun || self.has_unreleased(released) || self.has_ready_replies())
+    }
+
+    /// Whether output is ready that could show outdated data. Messages and invalidations cannot.
+    fn has_ready_replies(&self) -> bool {
+        let has_only_pushes = || match (self.protocol, &self.subscriptions) {
+            _ if self.is_tunnelled() => false,
+            (Protocol::Resp2, Some(subscriptions)) => subscriptions.has_sent_all_replies,
+            _ => self.replies.unsent_count() == Some(0),
+        };
+        self.replies.has_ready() && !has_only_pushes()
     }
 
     /// Makes EXEC fail, since a command has been refused with this error.

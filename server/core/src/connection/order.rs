@@ -1,12 +1,14 @@
 //! What a connection's earlier commands require of its later ones (ADRs 2, 90 and 91).
 
-use base::placement::ShardSet;
+use base::placement::{ShardSet, add_shard};
 
 #[derive(Debug, Default)]
 pub(crate) struct Order {
     /// The shards of its last write, while a crash could still lose that. An entry that follows the
     /// open entries of all of them survives only with all of the connection's writes.
     pub written_shards: ShardSet,
+    /// Some of those shards have the outcome of a read, whose reply does not wait for its entry.
+    pub has_outcomes: bool,
     /// The commands that are being run write to several shards.
     pub has_writes_ahead: bool,
     /// The shard of its forwarded commands, while some of them may not have run yet.
@@ -69,9 +71,16 @@ impl Order {
                 self.proof = Proof::Replies;
             }
             self.forwarded_shard = None;
+            self.has_outcomes = false;
             self.written_shards.clear();
             shards.iter().for_each(|shard| self.written_shards.push(*shard));
         }
+    }
+
+    /// Records a shard with the outcome of a read, without which no later write may survive.
+    pub(crate) fn record_outcome(&mut self, shard: u16) {
+        self.has_outcomes = true;
+        add_shard(&mut self.written_shards, shard);
     }
 }
 

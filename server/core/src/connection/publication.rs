@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use base::machine::messages::Position;
 use engine::args::Args;
-use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 
 use super::subscriptions::Kind;
@@ -18,19 +18,33 @@ pub struct Publication {
     bytes: Vec<u8>,
     /// For a keyspace notification: the database, and the place of the key in `bytes`.
     key: Option<(u16, Range<usize>)>,
+    pub(crate) standing: Standing,
+}
+
+/// What a publication tells a subscriber about its place among the cluster's messages (ADR 126).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Unlogged,
+    Logged(Position),
+    /// No message, but a notice for all subscribers: they have all messages before this position.
+    /// `None` means that messages are not logged from here on.
+    Progress(Option<Position>),
 }
 
 impl Publication {
     pub(crate) fn from_command(spec: &CommandSpec, args: Args<'_>) -> Publication {
-        let kind = if spec.is(Property::ShardChannels) { Kind::Shard } else { Kind::Channel };
-        let (channel, payload) = (args.at(1), args.at(2));
-        Publication { kind, ..Publication::from_parts(&[channel, payload]) }
+        Publication { kind: Kind::of(spec), ..Publication::from_parts(&[args.at(1), args.at(2)]) }
+    }
+
+    pub(crate) fn progress(position: Option<Position>) -> Publication {
+        Publication { standing: Standing::Progress(position), ..Publication::from_parts(&[]) }
     }
 
     /// The last part is the message. Those before it make the channel's name.
     pub(crate) fn from_parts(parts: &[&[u8]]) -> Publication {
         let channel_len = parts.iter().rev().skip(1).map(|part| part.len()).sum();
-        Publication { kind: Kind::Channel, channel_len, bytes: parts.concat(), key: None }
+        let (bytes, standing) = (parts.concat(), Standing::Unlogged);
+        Publication { kind: Kind::Channel, channel_len, bytes, key: None, standing }
     }
 
     /// A keyspace notification. The key is either the end of the channel's name, or the message.
@@ -62,18 +76,45 @@ impl Publication {
 /// Per-message overhead while queued.
 const OVERHEAD_BYTES: usize = 256;
 
+/// The reply that waits until a message has reached its subscribers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Slot {
+    None,
+    /// The number of receivers, in the segment with this number.
+    Receivers(u64),
+    /// The replies of a scattered batch, in which this is the last message: ticket and segment.
+    Batch(u64, u64),
+}
+
+/// The command that has published a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// PUBLISH, with its number on the connection.
+    Command(u64),
+    /// A script or a transaction, with the number of its last command.
+    Transaction(u64),
+}
+
 /// A message that waits until its client's earlier writes are released.
 #[derive(Debug)]
 pub(crate) struct HeldMessage {
     pub(crate) publication: Publication,
-    /// Whether its command still awaits the number of receivers.
-    pub(super) has_slot: bool,
-    /// The message is due once this many segments of replies have become ready.
+    pub(crate) slot: Slot,
+    pub(crate) source: Source,
+    /// The message is due once this many segments of replies wait for no write.
     pub(super) segment_count: u64,
     /// Whether it also waits for commands that have no reply.
     pub(super) follows_silent_commands: bool,
-    /// The number of its command on the connection.
-    pub(super) number: u64,
+}
+
+/// Messages that are on their way through the log. The coordinator confirms their delivery.
+#[derive(Debug)]
+pub(crate) struct Submitted {
+    pub(crate) slot: Slot,
+    pub(crate) receivers: u64,
+    pub(crate) bytes: usize,
+    /// They are those of a transaction, which has logged them itself.
+    pub(crate) is_logged: bool,
 }
 
 /// A client without messages keeps room for this many.
@@ -84,6 +125,12 @@ const IDLE_MESSAGES_MAX: usize = 16;
 pub(crate) struct HeldMessages {
     pub(super) queue: VecDeque<HeldMessage>,
     pub(super) bytes: usize,
+    /// The segments of replies before this one are known to wait for no write.
+    pub(super) checked_segments: u64,
+    /// The last command that has waited for the client's earlier messages and writes.
+    pub(crate) deferred_number: u64,
+    /// They precede all of `queue`.
+    pub(crate) submitted: VecDeque<Submitted>,
     /// Whether the client is on the core's list of clients that hold messages.
     pub is_listed: bool,
 }
@@ -91,7 +138,31 @@ pub(crate) struct HeldMessages {
 impl HeldMessages {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.queue.is_empty()
+        self.queue.is_empty() && self.submitted.is_empty()
+    }
+
+    /// Whether a message is pending that a transaction's messages could overtake in the log.
+    pub(crate) fn has_unlogged(&self) -> bool {
+        // No transaction logs messages while this is true, so the last one decides.
+        !self.queue.is_empty() || self.submitted.back().is_some_and(|it| !it.is_logged)
+    }
+
+    /// Whether the replies of the batch with this ticket wait for a message.
+    pub(crate) fn holds_batch(&self, ticket: u64) -> bool {
+        self.queue.iter().any(|it| matches!(it.slot, Slot::Batch(own, _) if own == ticket))
+    }
+
+    /// Call this before the connection's segments may be numbered anew.
+    pub(crate) fn forget_checks(&mut self) {
+        self.checked_segments = 0;
+    }
+
+    pub(crate) fn pop_submitted(&mut self) -> Option<Submitted> {
+        let submitted = self.submitted.pop_front();
+        if self.submitted.is_empty() {
+            self.submitted.shrink_to(IDLE_MESSAGES_MAX);
+        }
+        submitted
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -101,7 +172,7 @@ impl HeldMessages {
     pub(crate) fn pop(&mut self) -> Option<HeldMessage> {
         let message = self.queue.pop_front()?;
         self.bytes -= message.publication.bytes();
-        if self.is_empty() {
+        if self.queue.is_empty() {
             self.queue.shrink_to(IDLE_MESSAGES_MAX);
         }
         Some(message)

@@ -356,6 +356,33 @@ impl Replies {
         );
     }
 
+    /// The number of the segment that awaits the answer with this ticket.
+    pub(crate) fn segment_of(&self, ticket: u64) -> Option<u64> {
+        Some(self.popped_segments + self.held.iter().rposition(|it| it.awaits(ticket))? as u64)
+    }
+
+    /// Ends the wait of a batch for its messages, if its replies have arrived.
+    pub(crate) fn open_batch(&mut self, segment: u64) {
+        let slot = segment.checked_sub(self.popped_segments);
+        if let Some(held) = slot.and_then(|slot| self.held.get_mut(slot as usize))
+            && held.hold == Hold::Message
+        {
+            held.hold = Hold::Open;
+        }
+    }
+
+    /// The number of the first of these segments that waits for anything but a message.
+    pub(crate) fn skip_released(&self, segments: Range<u64>, released: &[u64]) -> u64 {
+        let first = segments.start.max(self.popped_segments);
+        let is_waiting =
+            |number: &u64| match self.held[(number - self.popped_segments) as usize].hold {
+                Hold::Release { shard, index } => released[usize::from(shard)] < index,
+                Hold::Answer { .. } => true,
+                Hold::Message | Hold::Open => false,
+            };
+        (first..segments.end).find(is_waiting).unwrap_or(segments.end)
+    }
+
     #[inline]
     fn fill(&mut self, slot: usize, hold: Hold, bytes: &[u8]) {
         if slot == 0 && hold == Hold::Open && self.shared_strings.is_none() {

@@ -104,9 +104,7 @@ impl Connection {
         let may_subscribe = |kind, name: &[u8]| {
             user.all_selectors().any(|selector| selector.has_channel(name, kind == Kind::Pattern))
         };
-        Kind::ALL
-            .into_iter()
-            .all(|kind| subscriptions.names(kind).iter().all(|name| may_subscribe(kind, name)))
+        subscriptions.iter().all(|(kind, name, _)| may_subscribe(kind, name))
     }
 
     fn may_monitor(&self) -> bool {

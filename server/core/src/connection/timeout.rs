@@ -35,6 +35,12 @@ impl BlockingTimeout {
         })
     }
 
+    /// Whether a command that can block lacks the option for it, as XREAD without BLOCK does.
+    pub(crate) fn is_left_out(spec: &CommandSpec, args: Args<'_>) -> bool {
+        spec.timeout
+            .is_some_and(|(Timeout::Seconds(find) | Timeout::Millis(find))| find(args).is_none())
+    }
+
     /// Starts the timer, unless it is running.
     pub fn begin(&mut self, now_ns: u64) {
         let timeout_ns = self.timeout_ms.saturating_mul(1_000_000);

@@ -88,6 +88,7 @@ pub struct Transaction {
     /// Includes WAIT or WAITAOF.
     pub waits: bool,
     pub has_script: bool,
+    pub(crate) publishes: bool,
     /// A command that fails undoes the others.
     pub(crate) rolls_back: bool,
     /// The highest class of any queued command.
@@ -125,6 +126,7 @@ impl Transaction {
             Run::Server(ServerCommand::Auth | ServerCommand::Hello) => {
                 self.logins.push(self.commands.len())
             }
+            Run::Server(ServerCommand::Publish) => self.publishes = true,
             _ => {}
         }
         if !self.specs.iter().any(|seen_spec| std::ptr::eq(*seen_spec, spec)) {

@@ -139,6 +139,12 @@ impl Context {
         }
     }
 
+    /// Whether the cluster's version has logged messages, and fences that name tunnels.
+    pub(crate) fn has_seamless_failover(&self) -> bool {
+        self.shared.cluster_version.load(std::sync::atomic::Ordering::Relaxed)
+            >= replication::version::Version::SEAMLESS_FAILOVER.0
+    }
+
     pub(crate) fn is_node_busy(&self, node: Option<NodeId>) -> bool {
         node.is_some_and(|node| self.recently_busy_nodes().contains(&node.0))
     }

@@ -4,6 +4,7 @@
 use base::limits::OUTCOME_BATCH_BYTES;
 
 use crate::connection::tunnel::outcome::{first_id, sender_of, tag_of};
+use crate::mesh::message_log::Record;
 
 #[derive(Default)]
 pub(crate) struct AppliedOutcomes {
@@ -12,11 +13,17 @@ pub(crate) struct AppliedOutcomes {
     /// One batch for each core that forwards commands. A `u32` length precedes each outcome.
     by_core: Vec<Vec<u8>>,
     pub has_full_batch: bool,
+    /// The records of Pub/Sub messages, which go to the coordinator in the same turn (ADR 126).
+    pub messages: Vec<Record>,
 }
 
 impl AppliedOutcomes {
     pub(crate) fn new(start: u64, core_count: usize) -> AppliedOutcomes {
-        AppliedOutcomes { start, by_core: vec![Vec::new(); core_count], has_full_batch: false }
+        AppliedOutcomes {
+            start,
+            by_core: vec![Vec::new(); core_count],
+            ..AppliedOutcomes::default()
+        }
     }
 
     #[inline]
@@ -29,6 +36,8 @@ impl AppliedOutcomes {
             batch.extend_from_slice(&(outcome.len() as u32).to_le_bytes());
             batch.extend_from_slice(outcome);
             self.has_full_batch |= batch.len() >= OUTCOME_BATCH_BYTES;
+        } else if let Some(record) = Record::decode(outcome) {
+            self.messages.push(record);
         }
     }
 

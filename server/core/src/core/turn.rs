@@ -351,6 +351,7 @@ impl Core {
     /// Turns this turn's changes into log entries, drives Raft, and resumes clients whose entries
     /// are released.
     fn commit_stage(&mut self) {
+        self.send_submissions();
         self.close_entries();
         if self.replication.replicas.is_grouped() {
             self.drive_raft_groups();
@@ -401,6 +402,7 @@ impl Core {
         self.store.released_clients.clear();
         self.memory.report_memory(&mut self.context);
         self.drive_tunnels();
+        self.send_submissions();
         if !self.pubsub.peer_outbox.is_empty() || self.pubsub.are_links_full {
             spread::send_publications(self);
         }
@@ -496,6 +498,7 @@ impl Core {
             }
             Message::Response { ticket, response } => self.on_core_response(ticket, response),
             Message::Published { from, publications } => pubsub.on_published(from, publications),
+            Message::MessageLog(step) => self.on_message_log_step(*step),
             Message::Delivered { bytes } => pubsub.on_delivered(bytes),
             Message::Tracking { from, update } => {
                 pubsub.on_update(context, &mut store.shards, clients, (from, *update))

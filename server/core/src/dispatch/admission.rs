@@ -94,11 +94,10 @@ impl Core {
                 }
                 // An internal proxy command. Its output must follow the replies to any replayed
                 // commands that are already queued for the next leader.
-                let context = &self.context;
                 if Fault::ReplayOvertaken.is_injected() {
-                    return session::obey(context, connection, args);
+                    return session::obey(self, connection, args);
                 }
-                return connection.behind_tunnel(|c| session::obey(context, c, args));
+                return connection.behind_tunnel(|c| session::obey(self, c, args));
             }
             Err(_) if is_http_request(args.at(0)) => {
                 return connection.behind_tunnel(|connection| {

@@ -11,12 +11,16 @@ use base::limits::{
 use base::machine::io::{ConnId, Output};
 use base::placement::ShardSet;
 use base::resp::parser::ProtocolError;
+use engine::args::Args;
+use engine::command::call::{Run, ServerCommand};
+use engine::command::table::find_command;
 use engine::reply::Reply;
 use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
 use replication::log::LogWriter;
 
 use super::oversized::{EARLY_REFUSAL_BYTES_MIN, skip_refused};
+use crate::admin::permissions::is_permitted;
 use crate::admin::transaction::unwatch_keys;
 use crate::clients::note_received;
 use crate::clients::read_ahead::{Next, ReadAhead, read_ahead, with_inline_args};
@@ -27,6 +31,7 @@ use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::mesh::routing::fan_out::CoreRequest;
 use crate::metrics::counters::Counter;
+use crate::pubsub::log::expect_subscribers;
 use crate::routes::tunnel::upstream::half_close_upstream;
 
 impl Core {
@@ -328,10 +333,12 @@ impl Core {
         last_shard_start: usize,
     ) -> usize {
         for position in 0..ahead.count() {
-            if self.context.budget.is_spent() || !self.may_continue(connection) {
+            let (args, _) = ahead.get(position, bytes);
+            if self.context.budget.is_spent()
+                || !self.may_continue(connection) && !self.resume_publisher(connection, args)
+            {
                 return position;
             }
-            let (args, _) = ahead.get(position, bytes);
             if let (Some(key), Some(position)) = (args.get(1), ahead.key_place(position)) {
                 self.store.shards.know(key, position);
             }
@@ -341,6 +348,25 @@ impl Core {
             self.run_ready();
         }
         ahead.count()
+    }
+
+    /// Lets a publisher go on if it waits only so that the events of later writes cannot overtake
+    /// its message, and its next command is another message. Returns whether it did.
+    #[cold]
+    fn resume_publisher(&mut self, connection: &mut Connection, next: Args<'_>) -> bool {
+        let may_resume = matches!(connection.waiting, Waiting::Publishing)
+            && !connection.closing
+            && self.pubsub.has_room_for(connection)
+            && !self.has_backpressure(connection)
+            && find_command(next).is_ok_and(|spec| {
+                matches!(spec.run, Run::Server(ServerCommand::Publish))
+                    && spec.arity_fits(next.len())
+                    && is_permitted(connection, spec, next, connection.db)
+            });
+        if may_resume {
+            self.waiting.leave(connection);
+        }
+        may_resume
     }
 
     #[inline(always)]
@@ -403,14 +429,19 @@ impl Core {
     }
 
     /// Closes a connection without sending its replies. If commands that have run may still publish
-    /// messages, the connection stays until they have, but runs and sends nothing more.
+    /// messages, the connection stays until they have, but runs and sends nothing more. A tunnel also
+    /// stays until its commands have ended, so that a fence can wait for their outcomes.
     pub(crate) fn close_connection(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else {
             return self.on_upstream_ended(conn);
         };
         self.pubsub.publish_due(&mut self.context, &self.store, &mut connection);
         let is_away = matches!(connection.waiting, Waiting::Delegation | Waiting::Scatter { .. });
-        if !is_away && connection.messages.is_empty() {
+        let is_awaited = connection.is_tunnelled()
+            && self.replication.leadership.is_single_leader()
+            && (connection.has_unreleased(&self.store.released)
+                || connection.has_running_command());
+        if !is_away && !is_awaited && connection.messages.is_empty() {
             return self.close_at_once(connection);
         }
         if !connection.waiting.is_running() {
@@ -439,6 +470,9 @@ impl Core {
         self.cancel_wait(&mut connection);
         self.unwatch_all(&mut connection);
         self.pubsub.drop_held(&mut connection);
+        if connection.is_tunnelled() && connection.is_subscribed() {
+            expect_subscribers(&self.context);
+        }
         self.pubsub.defer_unsubscribe(&self.context, &mut connection);
         self.pubsub.remove_client(&mut self.context, &mut self.store.shards, &mut connection);
         let migrating = self.clients.migrations.forget(conn);
@@ -481,17 +515,13 @@ impl Core {
         self.waiting.wake_keys(&self.store.shards, &local_shards);
     }
 
-    /// CLIENT KILL. For a proxied client, the follower is asked to disconnect it. If replies are
-    /// pending, the proxy connection is cut instead, which also disconnects the client.
+    /// CLIENT KILL. For a proxied client, the follower is asked to disconnect it. If the follower
+    /// has stopped reading, the proxy connection is cut instead.
     pub(crate) fn kill_connection(&mut self, conn: ConnId) {
-        // A follower keeps an idle client whose tunnel just closes, so it must be told. The client
-        // may be idle even though the send of its last reply is not confirmed here yet.
+        // A follower keeps a client whose tunnel just closes, so it must be told.
         const DRAINED_BYTES_MAX: usize = 64 << 10;
-        let can_notify_follower = |c: &Connection| {
-            c.is_tunnelled()
-                && !c.replies.has_held()
-                && c.replies.unsent_bytes() <= DRAINED_BYTES_MAX
-        };
+        let can_notify_follower =
+            |c: &Connection| c.is_tunnelled() && c.replies.unsent_bytes() <= DRAINED_BYTES_MAX;
         match self.clients.connections.take(conn) {
             Some(mut connection) if can_notify_follower(&connection) => {
                 self.cancel_wait(&mut connection);

@@ -125,6 +125,7 @@ impl Core {
         } else if order.proof != Proof::Replies {
             order.proof = Proof::AfterNextWrite;
         } else if !order.written_shards.is_empty()
+            && !(order.has_outcomes && connection.replies.origin.keeps_replies)
             && !connection.has_unreleased(&self.store.released)
         {
             connection.replies.order.written_shards.clear();

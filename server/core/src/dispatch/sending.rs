@@ -1,6 +1,7 @@
 //! The last step of a turn: passes the replies that are ready to the runtime.
 
 use base::machine::io::{ConnId, Output};
+use engine::reply::Protocol;
 
 use crate::clients::note_sending;
 use crate::core::Core;
@@ -47,6 +48,10 @@ impl Core {
             return;
         }
         if let Some(bytes) = connection.replies.take_ready() {
+            if let Some(subscriptions) = &mut connection.subscriptions {
+                subscriptions.has_sent_all_replies |=
+                    connection.protocol == Protocol::Resp2 && !connection.replies.has_held();
+            }
             connection.check_replies([&bytes[..]]);
             connection.free_kept_input();
             if connection.unheard {

@@ -53,6 +53,7 @@ impl Core {
         }
         if transaction.has_script
             || transaction.rolls_back
+            || transaction.publishes && self.logs_messages()
             || self.store.shards.may_have_cold_values
                 && crate::routes::cold::may_meet_cold_value(
                     &self.store.shards,

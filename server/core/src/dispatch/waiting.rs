@@ -50,6 +50,7 @@ impl Core {
                     crate::routes::delegation::run(self, delegation, &[shard])
                 }
                 Some(QueuedWork::OrderCheck(check)) => self.confirm_order(check),
+                Some(QueuedWork::Messages) => self.log_submissions(),
                 Some(QueuedWork::Claim(claim)) => self.waiting.claims.push((shard, claim)),
                 Some(work @ QueuedWork::ApplyThrough(index)) => {
                     if !crate::routes::follower_read::shards::advance(self, shard, index) {
@@ -152,6 +153,7 @@ impl Core {
             | Waiting::Load { .. } => !self.replication.are_commands_paused(),
             Waiting::Release { .. } => {
                 !connection.has_unreleased(&self.store.released)
+                    && connection.messages.is_empty()
                     && !self.replication.are_commands_paused()
             }
             Waiting::Publishing => {

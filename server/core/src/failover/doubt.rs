@@ -6,6 +6,7 @@ use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
 use faults::Fault;
 
+use super::fence;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::tunnel::Tunnel;
@@ -13,8 +14,9 @@ use crate::connection::tunnel::ledger::Ledger;
 use crate::connection::tunnel::outcome::{NODE_COUNT, NUMBER_COUNT, TAG_COUNT, first_id, tag_of};
 use crate::connection::tunnel::queue::settlement::DoubtCause;
 use crate::connection::tunnel::words::{KEEP, ORIGIN, write_command};
-use crate::context::Context;
+use crate::context::{COORDINATOR, Context};
 use crate::core::Core;
+use crate::mesh::routing::outcomes::OutcomeMessage;
 use crate::metrics::counters::Counter;
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
@@ -76,6 +78,7 @@ impl Tunnels {
         // A split begins a new term, in which the same leader goes on serving the tunnel.
         let is_usable = |it: &Ledger| {
             answered_count - it.first_count < NUMBER_COUNT / 2
+                && it.began_ns.is_some() == context.has_seamless_failover()
                 && (it.term == context.first_shard_term || Fault::TermOfSplitIgnored.is_injected())
         };
         if !tunnel.ledger.as_ref().is_some_and(is_usable) {
@@ -133,9 +136,12 @@ impl Tunnels {
         self.client_by_tag.insert(tag, client);
         let id = first_id(node, context.outcomes.start, tag);
         let term = context.first_shard_term;
-        tunnel.ledger = Some(Ledger::new(id, tunnel.queue.answered_count(), term));
-        let numbers = [id, term.0].map(|number| number.to_string());
-        let words = [ORIGIN, numbers[0].as_bytes(), numbers[1].as_bytes()];
+        let ledger = tunnel.ledger.insert(Ledger::new(id, tunnel.queue.answered_count(), term));
+        ledger.began_ns = context.has_seamless_failover().then_some(context.now.mono_ns);
+        let numbers = [id, term.0].into_iter().chain(ledger.began_ns);
+        let numbers = Vec::from_iter(numbers.map(|number| number.to_string()));
+        let words =
+            Vec::from_iter([ORIGIN].into_iter().chain(numbers.iter().map(String::as_bytes)));
         write_command(&mut tunnel.preface, words.into_iter());
     }
 
@@ -164,6 +170,9 @@ impl Tunnels {
         if let Err(cause) = knowable {
             return self.give_up(context, waiting, connection, cause);
         }
+        if let Some(Ledger { first_id, began_ns: Some(began_ns), .. }) = tunnel.ledger {
+            fence::send(context, COORDINATOR, OutcomeMessage::Lost(first_id, began_ns));
+        }
         self.close_upstream(&tunnel.upstream, &mut context.outputs);
         tunnel.reset_upstream();
         self.dirty.push(connection.id);
@@ -181,7 +190,6 @@ impl Tunnels {
         let Some((since_ns, term)) = ledger.and_then(|it| Some((it.lost_ns?, it.term))) else {
             return;
         };
-        // Without an election the old leader may still serve, and the log will decide nothing.
         let wait_ns = doubt_ns_max(context, context.first_shard_term > term);
         match context.now.mono_ns < since_ns + wait_ns {
             true => self.wake_by(since_ns + wait_ns),
@@ -202,15 +210,18 @@ impl Tunnels {
 }
 
 impl Core {
-    /// Answers commands in doubt from the log, once no further outcome of their term can arrive.
+    /// Answers commands in doubt from the log, once no further outcome of theirs can arrive.
     #[cold]
     pub(crate) fn settle_doubt(&mut self, connection: &mut Connection) {
         let Core { context, waiting, tunnels, .. } = self;
         let Some(tunnel) = &mut connection.tunnel else { return };
         let is_settled = |ledger: &&mut Ledger| {
-            tunnels.fence.settled_term > Some(ledger.term) || Fault::OutcomesUnawaited.is_injected()
+            ledger.is_fenced
+                || ledger.began_ns.is_none() && tunnels.fence.settled_term > Some(ledger.term)
+                || Fault::OutcomesUnawaited.is_injected()
         };
         let Some(ledger) = tunnel.ledger.as_mut().filter(is_settled) else { return };
+        tunnel.lost_term = ledger.term.0;
         let settlement = tunnel.queue.settle(ledger, connection.replies.begin().0);
         context.counters.add(Counter::RecoveredWrites, settlement.recovered_count);
         context.counters.add(Counter::ResentWrites, settlement.resent_count);

@@ -1,25 +1,43 @@
 //! Delivers the outcomes that a follower applies to its tunnels, and detects when the last outcome
-//! of a term has arrived (ADR 112).
+//! of a lost tunnel has arrived (ADR 112).
 //!
-//! A tunnel's commands run in only one term of shard 0. A leader that serves in a later term has
-//! every entry of the earlier terms that will ever take effect. So the coordinator asks each new
-//! leader for a read point, called the fence. The earlier terms are settled once all cores have
-//! applied the entries up to the fence.
+//! The coordinator asks the leader for a read point, called the fence, and names the lost tunnels.
+//! The leader closes those that it has, and answers once their commands have ended. If they led to
+//! an earlier leader, this one has every entry of theirs that will ever take effect. The tunnels are
+//! settled once all cores have applied the entries up to the fence.
+//!
+//! Below cluster version 12 a fence names no tunnel, and settles only those of earlier terms.
+
+use std::sync::atomic::Ordering;
 
 use base::limits::OUTCOME_BATCH_BYTES;
+use faults::Fault;
+use replication::group::NodeId;
 use replication::ids::ShardId;
 
-use crate::connection::tunnel::outcome::{Outcome, tag_of};
+use super::doubt::doubt_ns_max;
+use crate::connection::Connection;
+use crate::connection::tunnel::ledger::Ledger;
+use crate::connection::tunnel::outcome::{Outcome, sender_of, tag_of};
 use crate::context::Context;
 use crate::core::Core;
 use crate::mesh::message::Message;
-use crate::mesh::routing::follower_read::{ReadPoint, encode};
+use crate::mesh::routing::follower_read::{LostTunnels, ReadPoint, encode, encode_fence};
 use crate::mesh::routing::outcomes::OutcomeMessage;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Mode;
+use crate::routes::tunnel::state::{Fence, LostTunnel};
 
 /// Set in the id of a query for a fence. The id of a reader's query is a plain timestamp.
 const QUERY_FLAG: u64 = 1 << 63;
+
+impl Fence {
+    /// Asks for a new fence. The answers to earlier queries do not count.
+    fn begin_query(&mut self) {
+        self.query = Some((self.query_count + 1, 0));
+        self.pending_cores = 0;
+    }
+}
 
 impl Core {
     /// At the coordinator: announces a new term of shard 0, before this node can serve in it.
@@ -27,15 +45,20 @@ impl Core {
     pub(crate) fn announce_term(&mut self) {
         let Some(first) = self.replication.replicas.get(0) else { return };
         let (term, fence) = (first.group.term(), &mut self.tunnels.fence);
-        let shard_count = self.context.shard_count();
+        let (shard_count, version) =
+            (self.context.shard_count(), first.group.members().roster.version);
+        let known_version = &self.context.shared.cluster_version;
+        if known_version.load(Ordering::Relaxed) < version.0 {
+            known_version.store(version.0, Ordering::Relaxed);
+        }
         if term == self.context.first_shard_term && shard_count == fence.shard_count {
             return;
         }
         // A split starts new logs, whose terms are unrelated to those of the old logs.
         let has_split = std::mem::replace(&mut fence.shard_count, shard_count) != shard_count;
-        (fence.query, fence.pending_cores) = (Some((QUERY_FLAG | self.context.now.mono_ns, 0)), 0);
+        fence.begin_query();
         if has_split {
-            self.tell_all_cores(OutcomeMessage::Skipped);
+            self.tell_all_cores(OutcomeMessage::Split);
         }
         self.tell_all_cores(OutcomeMessage::Term(term));
     }
@@ -44,8 +67,8 @@ impl Core {
     pub(crate) fn restart_fence(&mut self) {
         let fence = &mut self.tunnels.fence;
         fence.awaited = None;
-        if std::mem::take(&mut fence.pending_cores) > 0 {
-            fence.query = Some((QUERY_FLAG | self.context.now.mono_ns, 0));
+        if fence.pending_cores > 0 {
+            fence.begin_query();
         }
     }
 
@@ -88,7 +111,10 @@ impl Core {
     #[inline(never)]
     fn ask_for_fence(&mut self) {
         let Core { context, replication, tunnels, .. } = self;
-        let Some((id, repeat_ns)) = &mut tunnels.fence.query else { return };
+        let Fence { query: Some((_, repeat_ns)), query_count, lost, .. } = &mut tunnels.fence
+        else {
+            return;
+        };
         let Some(first) = replication.replicas.get(0) else { return };
         if first.group.term() != context.first_shard_term
             || replication.leadership.mode() != Mode::Single
@@ -97,11 +123,22 @@ impl Core {
         }
         match (replication.leadership.serving(), first.group.leader()) {
             (Serving::Everything, Some(leader)) if leader.0 == context.node.node => {
-                self.begin_fence(None)
+                *query_count += 1;
+                self.begin_fence(self.tunnels.fence.query_count, None)
             }
             (Serving::AsReplica(_), Some(leader)) if context.now.mono_ns >= *repeat_ns => {
                 *repeat_ns = context.now.mono_ns + context.config.group_tick_ns() / 8;
-                replication.links.send(leader, ShardId(0), &encode(*id, &[]));
+                *query_count += 1;
+                lost.retain(|_, tunnel| tunnel.expires_ns > context.now.mono_ns);
+                let id = QUERY_FLAG | *query_count;
+                let query = match lost.values().map(|tunnel| tunnel.began_ns).max() {
+                    Some(began_ns) => encode_fence(
+                        id,
+                        &LostTunnels { first_ids: lost.keys().copied().collect(), began_ns },
+                    ),
+                    None => encode(id, &[]),
+                };
+                replication.links.send(leader, ShardId(0), &query);
             }
             _ => {}
         }
@@ -109,14 +146,37 @@ impl Core {
 
     /// Handles a leader's read point. Returns false if it answers a reader's query.
     pub(crate) fn on_fence_point(&mut self, id: u64, point: &ReadPoint) -> bool {
-        if self.tunnels.fence.query.is_some_and(|(asked, _)| asked == id) {
-            self.begin_fence(Some(point.clone()));
+        let (fence, number) = (&self.tunnels.fence, id ^ QUERY_FLAG);
+        if fence.query.is_some_and(|(first, _)| (first..=fence.query_count).contains(&number)) {
+            self.begin_fence(number, Some(point.clone()));
         }
         id & QUERY_FLAG != 0
     }
 
-    fn begin_fence(&mut self, point: Option<ReadPoint>) {
+    /// At each core of the leader: closes the tunnels that a fence names. Returns whether none of
+    /// their commands can take effect any more.
+    pub(crate) fn close_lost_tunnels(&mut self, node: NodeId, lost: &LostTunnels) -> bool {
+        let newest = (sender_of(lost.first_ids[0]), lost.began_ns);
+        let known = self.tunnels.fenced.entry(node).or_insert(newest);
+        if known.0 != newest.0 || known.1 < newest.1 {
+            *known = newest;
+        }
+        let is_lost = |connection: &&Connection| {
+            let binding = connection.replies.origin.binding;
+            binding.is_some_and(|(first_id, _)| lost.first_ids.binary_search(&first_id).is_ok())
+        };
+        let tunnels =
+            Vec::from_iter(self.clients.connections.iter().filter(is_lost).map(|it| it.id));
+        if Fault::FencedTunnelRuns.is_injected() {
+            return true;
+        }
+        tunnels.iter().for_each(|conn| self.close_connection(*conn));
+        tunnels.iter().all(|conn| self.clients.connections.get(*conn).is_none())
+    }
+
+    fn begin_fence(&mut self, query: u64, point: Option<ReadPoint>) {
         let fence = &mut self.tunnels.fence;
+        fence.answered_query = query;
         fence.query = None;
         fence.pending_cores = self.context.config.cores;
         // This core sends the message to itself too, which guarantees it another turn.
@@ -130,11 +190,26 @@ impl Core {
         let (fence, term) = (&mut self.tunnels.fence, self.context.first_shard_term);
         match message {
             OutcomeMessage::Applied(batch) => self.file_outcomes(&batch),
-            OutcomeMessage::Skipped => {
+            OutcomeMessage::Skipped | OutcomeMessage::Split => {
+                let has_skipped = matches!(message, OutcomeMessage::Skipped);
+                if has_skipped {
+                    self.pubsub.log.on_entries_skipped();
+                }
                 for tunnel in self.clients.connections.iter_mut().flat_map(|it| &mut it.tunnel) {
-                    if let Some(ledger) = &mut tunnel.ledger {
+                    // After a split, a later term no longer shows that the commands have ended.
+                    if let Some(ledger) = &mut tunnel.ledger
+                        && (has_skipped || ledger.began_ns.is_none())
+                    {
                         ledger.skipped_before = ledger.id_after(tunnel.queue.begun_count());
                     }
+                }
+            }
+            OutcomeMessage::Lost(first_id, began_ns) => {
+                let expires_ns = self.context.now.mono_ns + doubt_ns_max(&self.context, true);
+                let first_query = fence.query_count + 1;
+                fence.lost.insert(first_id, LostTunnel { began_ns, first_query, expires_ns });
+                if fence.pending_cores == 0 {
+                    fence.query.get_or_insert((first_query, 0)).1 = 0;
                 }
             }
             OutcomeMessage::Term(term) => {
@@ -146,15 +221,25 @@ impl Core {
             OutcomeMessage::Reached(of) if of == term && fence.pending_cores > 0 => {
                 fence.pending_cores -= 1;
                 if fence.pending_cores == 0 {
-                    self.tell_all_cores(OutcomeMessage::Settled(term));
+                    let is_named =
+                        |_: &u64, it: &mut LostTunnel| it.first_query <= fence.answered_query;
+                    let named = fence.lost.extract_if(.., is_named).map(|(id, _)| id).collect();
+                    if !fence.lost.is_empty() {
+                        fence.begin_query();
+                    }
+                    self.tell_all_cores(OutcomeMessage::Settled(term, named));
                 }
             }
-            OutcomeMessage::Settled(of) if of == term => {
-                fence.settled_term = Some(term);
+            OutcomeMessage::Settled(of, named) => {
+                fence.settled_term = Some(of).filter(|of| *of == term);
+                for &id in named.iter() {
+                    if let Some((ledger, _)) = self.ledger_of(id).filter(|it| it.0.first_id == id) {
+                        ledger.is_fenced = true;
+                    }
+                }
                 self.advance_all_tunnels();
             }
-            OutcomeMessage::Fence(..) | OutcomeMessage::Reached(_) | OutcomeMessage::Settled(_) => {
-            }
+            OutcomeMessage::Fence(..) | OutcomeMessage::Reached(_) => {}
         }
     }
 
@@ -163,14 +248,18 @@ impl Core {
             let contents;
             (contents, batch) = rest.split_at(u32::from_le_bytes(*len) as usize);
             if let Some(outcome) = Outcome::decode(contents)
-                && let Some(client) = self.tunnels.client_by_tag.get(&tag_of(outcome.id))
-                && let Some(connection) = self.clients.connections.get_mut(*client)
-                && let Some(tunnel) = &mut connection.tunnel
-                && let Some(ledger) = &mut tunnel.ledger
+                && let Some((ledger, answered_count)) = self.ledger_of(outcome.id)
             {
-                ledger.add(outcome, ledger.id_after(tunnel.queue.answered_count()));
+                ledger.add(outcome, ledger.id_after(answered_count));
             }
         }
+    }
+
+    /// The ledger with the tag of this id, and the number of commands that its tunnel has answered.
+    fn ledger_of(&mut self, id: u64) -> Option<(&mut Ledger, u64)> {
+        let client = self.tunnels.client_by_tag.get(&tag_of(id))?;
+        let tunnel = self.clients.connections.get_mut(*client)?.tunnel.as_deref_mut()?;
+        Some((tunnel.ledger.as_mut()?, tunnel.queue.answered_count()))
     }
 
     /// Sends the message to the other cores, and handles it on this core immediately.
@@ -182,6 +271,6 @@ impl Core {
     }
 }
 
-fn send(context: &mut Context, core: u16, message: OutcomeMessage) {
+pub(super) fn send(context: &mut Context, core: u16, message: OutcomeMessage) {
     context.outbox.send(core, Message::Outcomes(Box::new(message)));
 }

@@ -49,6 +49,7 @@ impl Core {
         self.replication.drive_catch_up(&mut self.context, &mut self.store);
         self.refresh_serving();
         self.drive_fence();
+        self.drive_message_log();
         if self.deposition.is_some() {
             self.drive_deposition();
         }
@@ -103,6 +104,7 @@ impl Core {
             self.replication.cancel_subscriber_moves();
         }
         self.clients.connections.iter_mut().for_each(|it| self.pubsub.drop_held(it));
+        self.end_message_log();
         self.begin_deposition(epoch, is_drained);
         if !is_drained {
             self.close_inbound_tunnels(|_| true);
@@ -196,7 +198,10 @@ impl Core {
             .filter(|c| !c.is_tunnelled() && !c.is_sentinel);
         for conn in direct_clients.map(|connection| connection.id).collect::<Vec<ConnId>>() {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
-            connection.closing |= !subscribers::move_to_leader(self, &mut connection);
+            if !subscribers::move_to_leader(self, &mut connection) && !connection.closing {
+                subscribers::count_disconnect(&mut self.context, &connection);
+                connection.closing = true;
+            }
             self.reschedule_connection(connection);
         }
     }

@@ -4,8 +4,7 @@
 //! Invariant: a forwarded command never changes data without logging an outcome. The follower
 //! resends any command whose outcome it does not find.
 
-use base::limits::{OUTCOME_BRIEF_BYTES_MAX, OUTCOME_READ_BYTES_MAX, OUTCOME_REPLY_BYTES_MAX};
-use base::placement::add_shard;
+use base::limits::{OUTCOME_BRIEF_BYTES_MAX, OUTCOME_REPLY_BYTES_MAX};
 use engine::keyspace::Shard;
 use engine::shared::SharedBytes;
 
@@ -89,7 +88,7 @@ impl Core {
                 .all(|it| !self.store.transactions.is_open(*it) && !self.store.is_reserved(*it));
         let Some(&shard) = shards.first().filter(|_| shards.len() == 1 || may_link) else { return };
         if !label.is_logged(Logged::IfSmall)
-            || !(1..=OUTCOME_READ_BYTES_MAX).contains(&len)
+            || !(1..=OUTCOME_REPLY_BYTES_MAX).contains(&len)
             || !self.may_log_reads()
             || shards
                 .iter()
@@ -102,7 +101,7 @@ impl Core {
         if let HeldReply::Client { connection, .. } | HeldReply::Group { connection, .. } = reply
             && self.orders_writes()
         {
-            add_shard(&mut connection.replies.order.written_shards, shard);
+            connection.replies.order.record_outcome(shard);
         }
     }
 
@@ -116,7 +115,7 @@ impl Core {
         has_changed: bool,
         reply: &[u8],
     ) {
-        let is_kept = label.is_logged(Logged::IfSmall) && reply.len() <= OUTCOME_READ_BYTES_MAX;
+        let is_kept = label.is_logged(Logged::IfSmall) && reply.len() <= OUTCOME_REPLY_BYTES_MAX;
         if !(has_changed || label.is_logged(Logged::Always) || is_kept && self.may_log_reads()) {
             return;
         }

@@ -1,11 +1,13 @@
-//! Moves subscribers to the next leader in a planned hand-over, and tracking clients in any change
-//! of leader (ADR 103).
+//! Moves subscribers and tracking clients to the next leader (ADRs 103 and 126).
 //!
-//! The old leader encodes each client's subscriptions as internal commands. The client's own node
-//! sends those commands to the new leader, which runs nothing else until they arrive, so no message
-//! is missed. `replica::lead::subscribers` decides when the new leader stops waiting.
+//! In a hand-over, the old leader encodes each client's subscriptions as internal commands. The
+//! client's own node sends those to the new leader, which runs nothing else until they arrive, so no
+//! message is missed. `replica::lead::subscribers` decides when that wait ends.
+//!
+//! After any other change of leader, a subscriber gets what it has missed from `pubsub::log`.
 
 use base::limits::RESUBSCRIBED_NAMES_MAX;
+use base::machine::messages::Position;
 use engine::args::Args;
 use engine::number::parse_i64;
 use faults::Fault;
@@ -13,10 +15,16 @@ use replication::ids::Term;
 
 use crate::connection::Connection;
 use crate::connection::listener::{Mode, parse_tracking};
+use crate::connection::publication::Standing;
 use crate::connection::session::SessionChange;
-use crate::connection::subscriptions::Kind;
-use crate::connection::tunnel::words::{AGAIN, ARRIVED, MOVED, RESUBSCRIBE, TRACK, write_command};
+use crate::connection::subscriptions::{Cursor, Kind};
+use crate::connection::tunnel::words::{
+    AGAIN, ARRIVED, MOVED, RESUBSCRIBE, RESUME, TRACK, write_command,
+};
+use crate::context::Context;
 use crate::core::Core;
+use crate::metrics::counters::Counter;
+use crate::pubsub::deliver::write_publication;
 use crate::pubsub::pushes::write_invalidation;
 use crate::routes::tunnel::session::session_of;
 use crate::routes::tunnel::upstream::empty_cache;
@@ -29,20 +37,25 @@ pub(crate) fn count_movable(core: &Core) -> usize {
 /// At the old leader: moves a local client's subscriptions and tracking to a tunnel. Returns false
 /// on failure.
 pub(crate) fn move_to_leader(core: &mut Core, connection: &mut Connection) -> bool {
+    let has_cursor = connection.subscriptions.as_ref().is_some_and(|it| it.cursor.is_some());
     let commands = encode(core, connection, b"");
-    if !can_move(core, connection) || commands.is_none() && connection.subscriptions.is_some() {
+    let is_subscribed = connection.subscriptions.is_some();
+    if !can_move(core, connection) || is_subscribed && commands.is_none() && !has_cursor {
         return false;
     }
     let Core { context, store, pubsub, tunnels, .. } = core;
-    if commands.is_some() {
+    let mut tunnel = tunnels.take_tunnel(connection);
+    if let Some(subscriptions) = connection.subscriptions.as_deref().cloned() {
+        tunnel.subscriber.subscriptions = subscriptions;
         pubsub.unsubscribe_all(context, connection);
         connection.subscribed_upstream = true;
         connection.change_session(SessionChange::EventClasses(context.config.notified));
     }
-    let mut tunnel = tunnels.take_tunnel(connection);
     tunnel.session = session_of(connection);
     tunnel.queue.set_session(tunnel.session.clone());
-    tunnel.resubscription = commands.unwrap_or_default();
+    tunnel.resubscription = tunnel.subscriber.encode_resumption(0).unwrap_or_default();
+    tunnel.incoming_subscriptions = commands.unwrap_or_default();
+    tunnel.follow_hand_over();
     let state = &connection.listening;
     tunnel.observer.tracking = state.tracking().cloned();
     tunnel.observer.is_caching_given =
@@ -66,11 +79,14 @@ pub(crate) fn send_to_follower(core: &Core, connection: &mut Connection) {
 pub(crate) fn obey(core: &mut Core, connection: &mut Connection, args: Args<'_>) -> bool {
     match args.at(0) {
         RESUBSCRIBE => resubscribe(core, connection, args),
+        RESUME => connection.closing |= resume(core, connection, args).is_none(),
         TRACK => connection.closing |= resume_tracking(core, connection, args).is_none(),
-        // A subscriber that has come from the previous leader may have got the message there.
+        // Unless messages are logged, a subscriber that is still connected may have this one.
         AGAIN => {
-            connection.closing |=
-                !core.replication.has_only_own_subscribers() && !Fault::PublishedTwice.is_injected()
+            let is_later = number(args, 1).is_some_and(|it| it < core.context.first_shard_term.0);
+            let is_safe = core.pubsub.log_position(&core.context).is_some()
+                || is_later && core.replication.has_only_own_subscribers();
+            connection.closing |= !is_safe && !Fault::PublishedTwice.is_injected()
         }
         _ => return false,
     }
@@ -99,23 +115,81 @@ fn resume_tracking(core: &mut Core, connection: &mut Connection, args: Args<'_>)
 
 /// Restores subscriptions, or disconnects the client if it has arrived too late.
 fn resubscribe(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
-    let Core { context, store, replication, pubsub, .. } = core;
-    let number = |at| args.get(at).and_then(parse_i64).and_then(|it| u64::try_from(it).ok());
-    let is_awaited = number(1).is_some_and(|term| replication.awaits_subscribers_of(Term(term)));
-    let kind = number(2).and_then(|it| Kind::ALL.get(it as usize));
+    let is_awaited = is_awaited(core, args);
+    let Core { context, store, pubsub, .. } = core;
+    let kind = number(args, 2).and_then(|it| Kind::ALL.get(it as usize));
     let Some(&kind) = kind.filter(|_| is_awaited && args.len() > 4) else {
+        count_disconnect(context, connection);
         return connection.closing = true;
     };
-    pubsub.resubscribe(context, connection, kind, args.iter_from(4));
+    let since = context.shared.messages.now();
+    pubsub.resubscribe(context, connection, kind, args.iter_from(4).map(|name| (name, since)));
     pubsub.update_proxied_classes(context, &mut store.shards, connection);
     context.budget.spend_time(args.len());
-    if number(3) == Some(0) {
-        connection.replies.allows_backlog = false;
-        replication.report_subscriber(context);
-        if connection.is_tunnelled() {
-            connection.replies.begin().0.extend_from_slice(ARRIVED);
-        }
+    if number(args, 3) == Some(0) {
+        arrive(core, connection);
     }
+}
+
+/// Restores subscriptions and their cursor. Fails if the command is malformed.
+fn resume(core: &mut Core, connection: &mut Connection, args: Args<'_>) -> Option<()> {
+    let position = |bytes: &[u8]| bytes.try_into().ok().map(Position::decode);
+    let copy_count = number(args, 4)?.try_into().ok()?;
+    let cursor = Cursor { position: position(args.at(3))?, copy_count };
+    let subscription = |at| {
+        let (kind, since) = args.at(at).split_first()?;
+        Some((*kind, args.get(at + 1)?, position(since)?))
+    };
+    let all: Vec<_> = (5..args.len()).step_by(2).map(subscription).collect::<Option<_>>()?;
+    let Core { context, store, pubsub, .. } = core;
+    for kind in Kind::ALL {
+        let names = all.iter().filter(|it| it.0 == kind as u8).map(|it| (it.1, it.2));
+        pubsub.resubscribe(context, connection, kind, names);
+    }
+    pubsub.update_proxied_classes(context, &mut store.shards, connection);
+    context.budget.spend_time(args.len());
+    let subscriptions = connection.subscriptions.as_mut()?;
+    subscriptions.cursor = Some(cursor);
+    subscriptions.is_resuming = true;
+    if number(args, 2) == Some(0) && is_awaited(core, args) {
+        subscriptions.is_resuming = false;
+        arrive(core, connection);
+    } else if number(args, 2) == Some(0) {
+        connection.replies.allows_backlog = false;
+        core.resume_subscriber(connection);
+    }
+    Some(())
+}
+
+fn number(args: Args<'_>, at: usize) -> Option<u64> {
+    parse_i64(args.get(at)?)?.try_into().ok()
+}
+
+/// Whether this leader has run no command since the hand-over that a subscriber's command names.
+fn is_awaited(core: &Core, args: Args<'_>) -> bool {
+    number(args, 1).is_some_and(|term| core.replication.awaits_subscribers_of(Term(term)))
+}
+
+/// Ends the move of a subscriber that has missed nothing.
+fn arrive(core: &mut Core, connection: &mut Connection) {
+    let Core { context, replication, pubsub, .. } = core;
+    connection.replies.allows_backlog = false;
+    replication.report_subscriber(context);
+    if pubsub.is_sequenced(context) {
+        write_publication(connection, Standing::Progress(pubsub.log_position(context)), &[]);
+    }
+    if connection.is_tunnelled() {
+        connection.replies.begin().0.extend_from_slice(ARRIVED);
+    }
+}
+
+/// Counts and logs the disconnection of a client that may have missed messages.
+pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection) {
+    context.counters.add(Counter::LostSubscribers, 1);
+    tracing::info!(
+        client = %connection.peer,
+        "subscriber disconnected: the leader has changed, and it may have missed messages"
+    );
 }
 
 fn is_movable(core: &Core, connection: &Connection) -> bool {
@@ -125,6 +199,7 @@ fn is_movable(core: &Core, connection: &Connection) -> bool {
 /// A leader that shuts down cannot move its own clients, which must connect to another node.
 fn can_move(core: &Core, connection: &Connection) -> bool {
     connection.can_listen_elsewhere()
+        && connection.subscriptions.as_ref().is_none_or(|it| !it.is_resuming)
         && (connection.is_tunnelled() || !core.replication.handover.stops())
 }
 
@@ -135,7 +210,7 @@ fn encode(core: &Core, connection: &Connection, marker: &[u8]) -> Option<Vec<u8>
     let mut left_count: usize = Kind::ALL.iter().map(|kind| subscriptions.count(*kind)).sum();
     let mut out = Vec::new();
     for kind in Kind::ALL {
-        let names = Vec::from_iter(subscriptions.names(kind).iter().map(|name| &name[..]));
+        let names = Vec::from_iter(subscriptions.names(kind).map(|name| &name[..]));
         for names in names.chunks(RESUBSCRIBED_NAMES_MAX) {
             left_count -= names.len();
             let [kind, more] = [kind as u8, u8::from(left_count > 0)].map(|it| [b'0' + it]);

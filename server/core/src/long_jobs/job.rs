@@ -34,6 +34,8 @@ pub struct Job {
     pub written_bytes: usize,
     pub publications: Vec<Publication>,
     pub published_bytes: usize,
+    /// The job logs its messages beside its writes (ADR 126).
+    pub logs_messages: bool,
 
     /// The replies so far, and for EXEC the end of each. A command without one runs at the end.
     pub replies: Vec<u8>,

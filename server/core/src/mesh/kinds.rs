@@ -36,6 +36,8 @@
 //! | 37 | subscribers follow this hand-over | the sender's term, their number: u64 each |
 //! | 38 | the size of a shard's values on disk, sent before its checkpoint | u64 |
 //! | 39 | asks the leader of an idle shard for an empty entry | none |
+//! | 40 | query for a fence, answered by kind 34 | id, a time, tunnels' first ids: u64 each |
+//! | 41 | query for the next Pub/Sub position | id u64; in the response also the position |
 //!
 //! Kinds 32 and 33 carry a search request and its result. Kinds 6, 14, 26 and 29 are retired.
 
@@ -76,6 +78,8 @@ pub(crate) const COLD_VALUES: u8 = 36;
 pub(crate) const SUBSCRIBERS: u8 = 37;
 pub(crate) const VALUE_BYTES: u8 = 38;
 pub(crate) const EMPTY_ENTRY: u8 = 39;
+pub(crate) const FENCE: u8 = 40;
+pub(crate) const MESSAGE_CLOCK: u8 = 41;
 
 /// Whether a message refers to shards by their numbers, which a split changes.
 pub(crate) fn names_shards(message: &[u8]) -> bool {

@@ -21,6 +21,7 @@ use super::lead::{
     CoordinatorMessage, CoreStatus, Drained, LeaderEpoch, SilentLeader, SubscriberStep,
 };
 use super::members::{CoreMembers, PlanProgress};
+use super::message_log::MessageLogStep;
 use super::notifications::TrackingMessage;
 use super::reassignment::ReassignmentMessage;
 use super::scripts::ScriptMessage;
@@ -172,6 +173,7 @@ pub enum Message {
     Delivered {
         bytes: usize,
     },
+    MessageLog(Box<MessageLogStep>),
     /// Client tracking and MONITOR events.
     Tracking {
         from: u16,
@@ -265,6 +267,7 @@ impl Message {
         ) || matches!(self, Message::ReadPoint(it) if it.moves_shards())
             // Commands must not resume before the subscriptions of other cores are known.
             || matches!(self, Message::Subscribers(_, it) if matches!(**it, SubscriberStep::Resume))
+            || matches!(self, Message::MessageLog(it) if matches!(**it, MessageLogStep::Resuming { .. }))
     }
 }
 

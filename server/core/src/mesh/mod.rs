@@ -1,6 +1,7 @@
 //! The mesh: messages between the cores of a node, as plain data, and the queue for sending them.
 //!
-//! - [`message`]: the enum, with [`lead`], [`members`], [`growth`] and [`notifications`].
+//! - [`message`]: the enum, with [`lead`], [`members`], [`growth`], [`notifications`] and
+//!   [`message_log`].
 //! - `routing`: the messages of routes.
 //! - [`outbox`]: batching and ordering.
 //! - [`kinds`]: type tags of the messages between nodes.
@@ -16,6 +17,7 @@ pub mod kinds;
 pub mod lead;
 pub mod members;
 pub mod message;
+pub mod message_log;
 pub mod notifications;
 pub(crate) mod outbox;
 pub(crate) mod reassignment;

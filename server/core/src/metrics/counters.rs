@@ -111,6 +111,11 @@ counters! {
         "failover_resent_writes_total" "Writes that had not run",
     OvertakenCommands: Sum "stats" "quoring_failover_lost_replies"
         "failover_lost_replies_total" "Reads that got an error",
+    RecoveredMessages: Sum "stats" "quoring_failover_recovered_messages"
+        "failover_recovered_messages_total" "Messages from the backlog",
+    LostSubscribers: Sum "stats" "quoring_failover_disconnects_listener"
+        "failover_disconnects_listener_total"
+        "Subscribers and monitors closed because they may have missed messages",
     DoubtOfOldVersion: Sum "stats" "quoring_failover_disconnects_version"
         "failover_disconnects_version_total"
         "Writers closed because the cluster version is below 11",

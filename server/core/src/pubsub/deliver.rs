@@ -21,9 +21,11 @@ use smallvec::SmallVec;
 use super::Pubsub;
 use crate::clients::Clients;
 use crate::connection::Connection;
-use crate::connection::publication::Publication;
+use crate::connection::publication::{Publication, Standing};
 use crate::connection::subscriptions::{Kind, Name};
-use crate::connection::tunnel::words::PUSH;
+use crate::connection::tunnel::words::{
+    LOGGED_LETTER, PROGRESS_LETTER, PUSH, UNLOGGED, write_position,
+};
 
 /// One message on its way to this core's subscribers.
 #[derive(Debug)]
@@ -56,7 +58,10 @@ impl Pubsub {
     pub(super) fn enqueue_delivery(&mut self, from: u16, publication: Arc<Publication>) {
         self.last_sequence += 1;
         let (kind, channel) = (publication.kind, publication.channel());
-        let topics = self.directory.own_topics(kind, channel).collect();
+        let topics = match publication.standing {
+            Standing::Progress(_) => SmallVec::from([(kind, Name::default())]),
+            _ => self.directory.own_topics(kind, channel).collect(),
+        };
         let sequence = self.last_sequence;
         let topics_done = 0;
         let last_served = None;
@@ -170,7 +175,11 @@ impl Pubsub {
         while let Some((kind, name)) = delivery.topics.get(delivery.topics_done) {
             self.encoded.iter_mut().for_each(Vec::clear);
             // The subscribers may have left since the message was queued.
-            let topic = self.directory.topic(*kind, name);
+            let standing = delivery.publication.standing;
+            let topic = match standing {
+                Standing::Progress(_) => Some(&self.directory.everyone),
+                _ => self.directory.topic(*kind, name),
+            };
             let first = Bound::Included(ConnId { index: window.start, generation: 0 });
             let begin = delivery.last_served.map_or(first, Bound::Excluded);
             let subscribers =
@@ -182,7 +191,10 @@ impl Pubsub {
                     break;
                 }
                 let Some(connection) = clients.connections.get_mut(*conn) else { continue };
-                if *subscribed_at >= delivery.sequence || connection.closing {
+                if *subscribed_at >= delivery.sequence
+                    || connection.closing
+                    || is_past(connection, standing)
+                {
                     continue;
                 }
                 if connection.login.is_limited()
@@ -200,7 +212,7 @@ impl Pubsub {
                 if encoded.is_empty() {
                     encode(encoded, connection.protocol, (*kind, name), &delivery.publication);
                 }
-                begin_push(connection).extend_from_slice(encoded);
+                write_publication(connection, standing, encoded);
                 let needs_send = !std::mem::replace(&mut connection.dirty, true);
                 if needs_send {
                     clients.dirty.push(*conn);
@@ -216,6 +228,48 @@ impl Pubsub {
     }
 }
 
+/// Whether a subscriber has a logged message already, or will get it from the backlog.
+#[inline]
+fn is_past(connection: &Connection, standing: Standing) -> bool {
+    let Some(subscriptions) = &connection.subscriptions else { return false };
+    match standing {
+        Standing::Logged(position) => {
+            subscriptions.is_resuming
+                || subscriptions.cursor.is_some_and(|it| position < it.position)
+        }
+        Standing::Progress(_) => subscriptions.is_resuming,
+        Standing::Unlogged => false,
+    }
+}
+
+/// Writes an encoded message, and advances the subscriber's cursor here and at its follower.
+#[inline]
+pub(crate) fn write_publication(connection: &mut Connection, standing: Standing, encoded: &[u8]) {
+    let is_tunnelled = connection.is_tunnelled();
+    let Some(subscriptions) = &mut connection.subscriptions else { return };
+    let (out, _) = connection.replies.begin();
+    match standing {
+        Standing::Unlogged if is_tunnelled => out.extend_from_slice(PUSH),
+        Standing::Unlogged => {}
+        Standing::Logged(position) => {
+            subscriptions.on_message(position);
+            if is_tunnelled {
+                write_position(out, LOGGED_LETTER, position);
+            }
+        }
+        Standing::Progress(position) => {
+            subscriptions.on_progress(position);
+            match position {
+                _ if !is_tunnelled => {}
+                Some(position) => write_position(out, PROGRESS_LETTER, position),
+                None => out.extend_from_slice(UNLOGGED),
+            }
+            return;
+        }
+    }
+    out.extend_from_slice(encoded);
+}
+
 /// The output buffer for one push message, which is sent regardless of CLIENT REPLY.
 pub(crate) fn begin_push(connection: &mut Connection) -> &mut Vec<u8> {
     let tunnelled = connection.is_tunnelled();
@@ -226,7 +280,7 @@ pub(crate) fn begin_push(connection: &mut Connection) -> &mut Vec<u8> {
     out
 }
 
-fn encode(
+pub(super) fn encode(
     out: &mut Vec<u8>,
     protocol: Protocol,
     (kind, name): (Kind, &Name),

@@ -82,6 +82,8 @@ pub struct Directory {
     /// prefix its channel has.
     patterns: BTreeMap<usize, BTreeMap<Name, Topic>>,
     pub(super) subscription_count: usize,
+    /// This core's subscribers of any name, who get the notices of progress.
+    pub(super) everyone: Topic,
 }
 
 /// The recipients of a message.

@@ -9,6 +9,7 @@
 //! - [`subscribe`]: SUBSCRIBE, UNSUBSCRIBE and their variants; cleanup on disconnect.
 //! - [`publish`]: PUBLISH, and messages that await writes. [`command`]: PUBSUB.
 //! - [`deliver`]: writes messages to subscribers, a bounded amount per event loop pass.
+//! - `log`: in a cluster, messages go through the log, so that a failover loses none.
 //! - `nodes`: messages between nodes, with per-shard leaders.
 //!
 //! Keyspace notifications, tracking and MONITOR (`docs/adr/0038`):
@@ -24,6 +25,7 @@ pub mod deliver;
 pub mod directory;
 pub mod invalidate;
 pub mod listeners;
+pub(crate) mod log;
 pub mod monitor;
 mod nodes;
 pub mod notify;
@@ -81,6 +83,8 @@ pub struct Pubsub {
     /// Reused buffers for the message being delivered, in RESP2 and RESP3.
     encoded: [Vec<u8>; 2],
 
+    pub(crate) log: log::MessageLog,
+
     /// This turn's messages for other nodes. `are_links_full`: the links to them are full.
     pub(crate) peer_outbox: Vec<u8>,
     pub(crate) are_links_full: bool,
@@ -127,6 +131,7 @@ impl Pubsub {
             || self.backlog_cleared
             || self.needs_notice_turn
             || !self.pending_removals.is_empty()
+            || self.log.has_rest()
     }
 
     pub(crate) fn set_spans_nodes(&mut self, spans_nodes: bool) {
@@ -138,6 +143,7 @@ impl Pubsub {
         self.undelivered_bytes == 0
             && self.held_bytes == 0
             && self.deliveries.is_empty()
+            && self.log.is_idle()
             && self.unreleased_events.queues.values().all(|queue| queue.is_empty())
     }
 

@@ -75,7 +75,7 @@ impl Pubsub {
     ) {
         let Some(mut subscriptions) = connection.subscriptions.take() else { return };
         let names: Vec<Name> =
-            subscriptions.names(Kind::Shard).iter().filter(|it| has_moved(it)).cloned().collect();
+            subscriptions.names(Kind::Shard).filter(|it| has_moved(it)).cloned().collect();
         for name in &names {
             subscriptions.remove(Kind::Shard, name);
             let protocol = connection.protocol;

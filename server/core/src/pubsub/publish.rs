@@ -1,6 +1,7 @@
 //! PUBLISH and SPUBLISH. A message is delivered only after its client's earlier writes are released
 //! (committed on all their shards), so subscribers can read them and they cannot be lost. Until
-//! then the connection holds the message, and its next commands run.
+//! then the connection holds the message, and its next commands run. In a cluster, the message then
+//! goes through the log (`log`).
 
 use std::sync::Arc;
 
@@ -13,10 +14,11 @@ use engine::reply::Reply;
 use faults::Fault;
 
 use super::Pubsub;
+use super::directory::Recipients;
 use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
-use crate::connection::publication::Publication;
+use crate::connection::publication::{HeldMessage, Publication, Slot, Source};
 use crate::connection::replies::kept::Trace;
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
@@ -40,11 +42,16 @@ impl Pubsub {
             return waiting.enter(connection, Waiting::for_release(args));
         }
         let publication = Publication::from_command(spec, args);
-        if must_hold {
-            self.hold(connection, publication, connection.is_silent());
+        let source = Source::Command(connection.replies.origin.count);
+        if must_hold || self.is_sequenced(context) {
+            let slot = match connection.is_silent() {
+                true => Slot::None,
+                false => Slot::Receivers(connection.replies.segment_counts().1),
+            };
+            self.hold(connection, publication, source, slot);
+            self.publish_due(context, store, connection);
         } else {
-            connection.keep_trace(|| Trace::Published);
-            let count = self.publish_for(context, connection, publication);
+            let count = self.publish_for(context, connection, publication, source);
             connection.reply(|reply| reply.integer(count as i64));
         }
         self.pace_publisher(waiting, connection);
@@ -83,12 +90,12 @@ impl Pubsub {
             return;
         }
         let must_hold = self.must_hold(context, store, connection);
+        let source = Source::Transaction(connection.replies.origin.count);
         for publication in std::mem::take(&mut self.transaction_messages) {
-            if must_hold {
-                self.hold(connection, publication, true);
+            if must_hold || self.is_sequenced(context) {
+                self.hold(connection, publication, source, Slot::None);
             } else {
-                connection.keep_trace(|| Trace::Published);
-                self.publish_for(context, connection, publication);
+                self.publish_for(context, connection, publication, source);
             }
         }
         self.pace_publisher(waiting, connection);
@@ -115,34 +122,42 @@ impl Pubsub {
         connection.has_unreleased(&store.released) && !Fault::HeardUnreleased.is_injected()
     }
 
-    /// Keeps a message until all replies that the client is owed so far are ready. Unless its
-    /// command `is_answered`, the receivers are counted then.
+    /// Keeps a message until the replies that the client is owed so far wait for no write.
     pub(crate) fn hold(
         &mut self,
         connection: &mut Connection,
         publication: Publication,
-        is_answered: bool,
+        source: Source,
+        slot: Slot,
     ) {
         self.held_bytes += publication.bytes();
+        self.list_holder(connection);
+        connection.hold_message(publication, source, slot);
+    }
+
+    pub(super) fn list_holder(&mut self, connection: &mut Connection) {
         if !std::mem::replace(&mut connection.messages.is_listed, true) {
             self.holders.push(connection.id);
         }
-        connection.hold_message(publication, is_answered);
     }
 
     /// Whether a client's next commands may run before its messages are delivered.
     pub(crate) fn lets_publisher_continue(&self, connection: &Connection) -> bool {
+        // The keyspace events of later writes would overtake the message.
+        self.has_room_for(connection) && self.wanted_classes() == Classes::default()
+    }
+
+    /// Whether a client may publish another message before its earlier ones are delivered.
+    pub(crate) fn has_room_for(&self, connection: &Connection) -> bool {
         // A subscriber gets its own messages before its next command, which may be UNSUBSCRIBE.
         !connection.is_subscribed()
             && !self.is_full()
             && self.held_bytes <= PUBLISHED_BYTES_MAX
             // Further commands without replies would keep the message waiting.
             && connection.unreleased.is_empty()
-            // The keyspace events of later writes would overtake the message.
-            && self.wanted_classes() == Classes::default()
     }
 
-    fn pace_publisher(&self, waiting: &mut WaitingRoom, connection: &mut Connection) {
+    pub(super) fn pace_publisher(&self, waiting: &mut WaitingRoom, connection: &mut Connection) {
         let is_pending = !connection.messages.is_empty() || self.delays_publisher(connection);
         if is_pending && !self.lets_publisher_continue(connection) {
             waiting.enter(connection, Waiting::Publishing);
@@ -189,34 +204,43 @@ impl Pubsub {
     ) -> bool {
         let held_bytes = self.held_bytes;
         while let Some(message) = connection.take_due_message(&store.released) {
-            let slot = message.slot();
-            self.held_bytes -= message.publication.bytes();
-            let count = self.publish_for(context, connection, message.publication);
-            if let Some(slot) = slot {
-                connection.replies.answer_receivers(slot, count);
+            if let Some(message) = self.submit(context, connection, message) {
+                let HeldMessage { publication, slot, source, .. } = message;
+                self.held_bytes -= publication.bytes();
+                let count = self.publish_for(context, connection, publication, source);
+                connection.fill_message_slot(slot, count);
             }
         }
         self.held_bytes < held_bytes
     }
 
-    /// Drops a client's held messages, since the writes before them may be lost. Nobody gets them.
+    /// Stops waiting for a client's messages, since they or the writes before them may be lost. A
+    /// deposed leader finds out which of them to send again before it lets their replies go.
     pub(crate) fn drop_held(&mut self, connection: &mut Connection) {
-        while let Some(message) = connection.messages.pop() {
-            self.held_bytes -= message.publication.bytes();
-            if let Some(slot) = message.slot() {
-                connection.replies.answer_receivers(slot, 0);
-            }
+        while let Some(submitted) = connection.messages.pop_submitted() {
+            self.held_bytes -= submitted.bytes;
+            connection.fill_message_slot(submitted.slot, submitted.receivers);
         }
+        while let Some(HeldMessage { publication, slot, .. }) = connection.messages.pop() {
+            self.held_bytes -= publication.bytes();
+            let count = self.count_receivers(publication.kind, publication.channel());
+            connection.fill_message_slot(slot, count);
+        }
+        connection.messages.forget_checks();
     }
 
     /// Returns the number of matching subscriptions on this node.
     fn publish_for(
         &mut self,
         context: &mut Context,
-        connection: &Connection,
+        connection: &mut Connection,
         publication: Publication,
+        (Source::Command(number) | Source::Transaction(number)): Source,
     ) -> u64 {
         let count = self.publish_to_cluster(context, publication);
+        if count > 0 {
+            connection.keep_trace_of(number, || Trace::Published);
+        }
         if connection.is_subscribed() {
             self.awaited_sequence = Some(self.last_sequence);
         }
@@ -230,10 +254,18 @@ impl Pubsub {
         publication: Publication,
     ) -> u64 {
         let recipients = self.directory.reach(publication.kind, publication.channel());
-        if recipients.count == 0 {
-            return 0;
+        if recipients.count > 0 {
+            self.send_to(context, &recipients, Arc::new(publication));
         }
-        let publication = Arc::new(publication);
+        recipients.count
+    }
+
+    pub(super) fn send_to(
+        &mut self,
+        context: &mut Context,
+        recipients: &Recipients,
+        publication: Arc<Publication>,
+    ) {
         for core in &recipients.cores {
             self.undelivered_bytes += publication.bytes();
             context.outbox.add_publication(*core, Arc::clone(&publication));
@@ -242,7 +274,6 @@ impl Pubsub {
             self.undelivered_bytes += publication.bytes();
             self.enqueue_delivery(context.id, publication);
         }
-        recipients.count
     }
 
     /// Queues messages from another core for this core's subscribers.

@@ -3,6 +3,7 @@
 
 use base::limits::DEFERRED_ENDS_MAX;
 use base::machine::io::ConnId;
+use base::machine::messages::Position;
 use engine::args::Args;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
@@ -14,7 +15,9 @@ use super::Pubsub;
 use super::directory::Subscriber;
 use crate::connection::Connection;
 use crate::connection::subscriptions::{Kind, Name, Subscriptions};
-use crate::connection::tunnel::words::{PUSH, SUBSCRIBED, UNSUBSCRIBED};
+use crate::connection::tunnel::words::{
+    CHANGE_LETTER, PUSH, SUBSCRIBED, UNSUBSCRIBED, write_position,
+};
 use crate::context::Context;
 use crate::mesh::routing::fan_out::{CoreRequest, SubscriptionChange};
 
@@ -38,13 +41,20 @@ impl Pubsub {
         // Commands on the Sentinel port take another path, and are not split across turns.
         let names_max = if connection.is_sentinel { usize::MAX } else { context.names_per_turn() };
         let args = connection.first_piece((spec, epoch), args, names_max);
-        let kind = kind_of(spec);
+        let kind = Kind::of(spec);
         let is_subscribe = spec.is(Property::Subscribes);
         let mut subscriptions = connection.subscriptions.take().unwrap_or_default();
-        let mut confirmations =
-            Confirmations { connection, command_name: spec.name, kind, text: Vec::new() };
+        let now = self.log_position(context).filter(|_| !connection.is_sentinel);
+        subscriptions.begin_change(now);
+        let mut text = Vec::new();
+        if let Some(now) = now.filter(|_| connection.is_tunnelled()) {
+            write_position(&mut text, CHANGE_LETTER, now);
+        }
+        let mut confirmations = Confirmations { connection, command_name: spec.name, kind, text };
         let changed = match (is_subscribe, args.len()) {
-            (true, _) => add_all(&mut subscriptions, &mut confirmations, args),
+            (true, _) => {
+                add_all(&mut subscriptions, &mut confirmations, args, now.unwrap_or_default())
+            }
             (false, 1) => remove_any(&mut subscriptions, &mut confirmations, names_max),
             (false, _) => remove_named(&mut subscriptions, &mut confirmations, args),
         };
@@ -60,6 +70,7 @@ impl Pubsub {
             });
         }
         connection.subscriptions = (!subscriptions.is_empty()).then_some(subscriptions);
+        self.list_subscriber(connection);
         // Sentinel channels are separate from ordinary channels.
         let changed = if connection.is_sentinel { Vec::new() } else { changed };
         let change = self.update_directory(context, connection.id, kind, is_subscribe, changed);
@@ -72,13 +83,26 @@ impl Pubsub {
         context: &mut Context,
         connection: &mut Connection,
         kind: Kind,
-        names: impl Iterator<Item = &'a [u8]>,
+        names: impl Iterator<Item = (&'a [u8], Position)>,
     ) {
         let subscriptions = connection.subscriptions.get_or_insert_default();
-        let mut added = Vec::from_iter(names.map(Name::from));
-        added.retain(|name| subscriptions.add(kind, name));
+        let add = |(name, since)| {
+            Some(Name::from(name)).filter(|name| subscriptions.add(kind, name, since))
+        };
+        let added = names.filter_map(add).collect();
+        self.list_subscriber(connection);
         if let Some(change) = self.update_directory(context, connection.id, kind, true, added) {
             context.broadcast_to_cores(&CoreRequest::Subscriptions(change));
+        }
+    }
+
+    /// Keeps the list of all subscribers up to date, after a change of a client's subscriptions.
+    fn list_subscriber(&mut self, connection: &Connection) {
+        let everyone = &mut self.directory.everyone.own;
+        if connection.subscriptions.is_some() && !connection.is_sentinel {
+            everyone.entry(connection.id).or_insert(self.last_sequence);
+        } else {
+            everyone.remove(&connection.id);
         }
     }
 
@@ -103,6 +127,7 @@ impl Pubsub {
         {
             self.remove_subscriptions(context, connection.id, &mut subscriptions, usize::MAX);
         }
+        self.list_subscriber(connection);
     }
 
     /// On disconnect, spreads the removal of very many subscriptions over the next turns.
@@ -180,24 +205,16 @@ impl Pubsub {
     }
 }
 
-/// The kind of subscription that a command concerns, and whether it subscribes.
-fn kind_of(spec: &CommandSpec) -> Kind {
-    match spec.properties {
-        properties if properties.has(Property::ShardChannels) => Kind::Shard,
-        properties if properties.has(Property::ChannelPatterns) => Kind::Pattern,
-        _ => Kind::Channel,
-    }
-}
-
 fn add_all(
     subscriptions: &mut Subscriptions,
     confirmations: &mut Confirmations<'_>,
     args: Args<'_>,
+    since: Position,
 ) -> Vec<Name> {
     let mut added = Vec::new();
     for arg in args.iter_from(1) {
         let name = Name::from(arg);
-        if subscriptions.add(confirmations.kind, &name) {
+        if subscriptions.add(confirmations.kind, &name, since) {
             added.push(name);
         }
         confirmations.confirm(Some(arg), subscriptions);

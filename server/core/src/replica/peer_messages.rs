@@ -1,5 +1,6 @@
 //! Dispatches the messages from other nodes that are not Raft messages, by their last byte.
 
+use base::machine::messages::Position;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
@@ -9,12 +10,14 @@ use crate::checkpoint::Checkpoints;
 use crate::context::{COORDINATOR, Context};
 use crate::mesh::kinds::{
     ADDRESS_CHANGED, ANNOUNCEMENT, CHECKPOINT_CHUNK, CLIENT_ENDPOINT, COMMIT_INDEX_QUERY,
-    CORE_PORTS, CUT, EMPTY_ENTRY, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, READ_POINT, REMOVED,
-    REPLICA_PORT, ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SHARD_REPORTS,
-    SPLIT_VOTE, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS, VALUE_BYTES,
+    CORE_PORTS, CUT, EMPTY_ENTRY, EVENTS, FENCE, FITNESS, HAND_OVER, HEALTH, JOIN, MESSAGE_CLOCK,
+    READ_POINT, REMOVED, REPLICA_PORT, ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS,
+    SHARD_REPORTS, SPLIT_VOTE, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS,
+    VALUE_BYTES,
 };
 use crate::mesh::message::Message;
-use crate::mesh::routing::follower_read::decode;
+use crate::mesh::message_log::MessageLogStep;
+use crate::mesh::routing::follower_read::{decode, decode_fence};
 use crate::metrics::counters::Counter;
 use crate::store::Store;
 
@@ -49,6 +52,14 @@ impl Replication {
                 Some(step) => context.outbox.send(COORDINATOR, Message::ReadPoint(Box::new(step))),
                 None => context.counters.add(Counter::UnknownPeerMessages, 1),
             },
+            FENCE if let Some(step) = decode_fence(from, body) => {
+                context.outbox.send(COORDINATOR, Message::ReadPoint(Box::new(step)))
+            }
+            MESSAGE_CLOCK if let Some((id, position)) = body.split_first_chunk() => {
+                let position = position.try_into().ok().map(Position::decode);
+                let step = MessageLogStep::Clock(from, u64::from_le_bytes(*id), position);
+                context.outbox.send(COORDINATOR, Message::MessageLog(Box::new(step)))
+            }
             EVENTS => self.events.on_message(context, from, body),
             SHARD_REPORTS..=CUT | SEARCH_REQUEST | SEARCH_RESULT => {
                 self.on_spread_message(context, from, shard, kind, body)

@@ -309,7 +309,7 @@ fn send_envelope(
     };
 }
 
-fn effects_of(entry: &Entry, shard: ShardId) -> Option<&[u8]> {
+pub(super) fn effects_of(entry: &Entry, shard: ShardId) -> Option<&[u8]> {
     if let Content::Entry { payload, .. } = content(entry, shard)? { Some(payload) } else { None }
 }
 

@@ -87,6 +87,9 @@ pub(crate) fn of_node(
     };
     let mut config =
         if plan.forgetful { with_short_retention(config, &mut catch_up) } else { config };
+    if plan.keeps_entries {
+        config.catch_up_memory_bytes = Config::default().catch_up_memory_bytes;
+    }
     let serves_stale_data = !plan.rights || plan.probes_leaders_only();
     config.stale_reads = if serves_stale_data { StaleReads::Yes } else { StaleReads::No };
     crate::sim::client_moves::configure(&mut config, plan.seed, plan.features);

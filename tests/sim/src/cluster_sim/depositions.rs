@@ -100,7 +100,7 @@ fn woken_reader_of_a_stream_skips_no_entry() {
 /// shards, the first commands are unanswered although they have had their effect.
 #[test]
 fn commands_that_cannot_be_repeated_end_in_a_disconnect() {
-    for commands in ["MULTI; PUBLISH c m; EXEC", "SELECT 1; AUTH app secret"] {
+    for commands in ["MULTI; CLIENT SETNAME a; EXEC", "SELECT 1; AUTH app secret"] {
         let mut world = start(0).unwrap();
         let first = leader(&world);
         let admin = world.open_client(first);

@@ -11,9 +11,11 @@ use super::bounds::{MS, leader, others};
 use super::plan::Plan;
 use super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
 use super::takeovers::stall_peer_links;
+use super::wires::End;
 use super::world::World;
 use crate::sim::client::Reply;
 use crate::sim::manual_node::key;
+use crate::sim::node::QueuedInput;
 
 /// Round `#` of a client whose keys begin with `@`. `$` is twice that number.
 const ROUND: [(&str, &str); 22] = [
@@ -56,8 +58,8 @@ const SHARED_ROUND: [(&str, &str); 10] = [
 ];
 
 /// Reads that need several shards, or have replies of some kilobytes, each before a write. `%` is a
-/// long text.
-const READING_ROUND: [(&str, &str); 17] = [
+/// long text. The log has the replies of the last reads only if a write is told to wait for them.
+const READING_ROUND: [(&str, &str); 23] = [
     ("MSET @a # @b $ @page %#", "OK"),
     ("MGET @a @b @none", "[# $ nil]"),
     ("INCR @a2", "#"),
@@ -75,15 +77,36 @@ const READING_ROUND: [(&str, &str); 17] = [
     ("SINTER @none @other", "[]"),
     ("EVAL_RO return(redis.call('get',KEYS[1])) 1 @page", "%#"),
     ("INCR @e2", "#"),
+    ("EVAL return(#) 0", "#"),
+    ("INCR @f2", "#"),
+    ("KEYS @none*", "[]"),
+    ("INCR @g2", "#"),
+    ("BLPOP @none 0.001", "nil"),
+    ("INCR @h2", "#"),
 ];
 
-struct Writer {
-    client: usize,
-    round: &'static [(&'static str, &'static str)],
+/// A client that repeats a round of commands, and fails on any other reply than the round has. In
+/// a reply, `?` stands for any number.
+pub(super) struct Writer {
+    pub client: usize,
+    pub round: &'static [(&'static str, &'static str)],
     /// The most commands in flight.
-    depth: usize,
-    sent_count: usize,
-    expected: VecDeque<(String, String)>,
+    pub depth: usize,
+    pub text_bytes: usize,
+    pub sent_count: usize,
+    pub expected: VecDeque<(String, String)>,
+    /// The messages that it has got as a subscriber.
+    pub messages: Vec<String>,
+}
+
+pub(super) fn is_answered(_: &World, writers: &[Writer]) -> bool {
+    writers.iter().all(|writer| writer.expected.is_empty())
+}
+
+fn is_like(reply: &str, expected: &str) -> bool {
+    let Some((start, end)) = expected.split_once('?') else { return reply == expected };
+    let number = reply.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
+    number.is_some_and(|it| it.parse::<u64>().is_ok())
 }
 
 pub(super) fn flat(reply: &Reply) -> String {
@@ -97,9 +120,18 @@ pub(super) fn flat(reply: &Reply) -> String {
 }
 
 impl Writer {
-    fn new(world: &mut World, machine: usize, depth: usize) -> Writer {
+    pub(super) fn new(world: &mut World, machine: usize, depth: usize) -> Writer {
         let (client, expected) = (world.open_client(machine), VecDeque::new());
-        Writer { client, round: &ROUND, depth, sent_count: 0, expected }
+        let messages = Vec::new();
+        Writer {
+            client,
+            round: &ROUND,
+            depth,
+            text_bytes: 5_000,
+            sent_count: 0,
+            expected,
+            messages,
+        }
     }
 
     fn send(&mut self, world: &mut World, rng: &mut Rng) -> Result<(), String> {
@@ -109,7 +141,7 @@ impl Writer {
             let round = 1 + self.sent_count / self.round.len();
             let fill = |text: &str| {
                 let text = text.replace('@', &format!("{}:", self.client));
-                let text = text.replace('%', &"v".repeat(5_000));
+                let text = text.replace('%', &"v".repeat(self.text_bytes));
                 text.replace('#', &round.to_string()).replace('$', &(2 * round).to_string())
             };
             let (command, reply) = self.round[self.sent_count % self.round.len()];
@@ -123,13 +155,17 @@ impl Writer {
         }
     }
 
-    fn receive(&mut self, world: &mut World) -> Result<(), String> {
+    pub(super) fn receive(&mut self, world: &mut World) -> Result<(), String> {
         while let Some(reply) = world.take_reply(self.client)?.as_ref().map(flat) {
             if reply.starts_with("[invalidate ") {
                 continue;
             }
+            if reply.starts_with("[message ") || reply.starts_with("[pmessage ") {
+                self.messages.push(reply);
+                continue;
+            }
             let (command, expected) = self.expected.pop_front().ok_or("a reply too many")?;
-            if reply != expected {
+            if !is_like(&reply, &expected) {
                 return Err(format!("a wrong reply: {command} gets {reply}, not {expected}"));
             }
         }
@@ -141,7 +177,7 @@ impl Writer {
 }
 
 /// Runs the writers for `ns`, and then until `is_done`.
-fn run(
+pub(super) fn run(
     world: &mut World,
     writers: &mut [Writer],
     (rng, ns): (&mut Rng, u64),
@@ -163,13 +199,22 @@ fn run(
     Ok(())
 }
 
-fn scene_plan(seed: u64, nodes: u64) -> Plan {
+pub(super) fn scene_plan(seed: u64, nodes: u64) -> Plan {
     let (shards, cores) = [(1, 1), (4, 1), (4, 2), (6, 3)][seed as usize % 4];
     Plan { nodes, shards, cores, election_timeout_ms: 300, forgetful: false, ..quiet_plan(seed) }
 }
 
-fn start(seed: u64, nodes: u64) -> Result<World, String> {
-    World::with_leader(scene_plan(seed, nodes))
+pub(super) fn start(seed: u64, nodes: u64) -> Result<World, String> {
+    World::with_leader(Plan { keeps_entries: true, ..scene_plan(seed, nodes) })
+}
+
+/// Whether a seed's cluster has the previous version, in which only a later term settles a tunnel.
+fn is_old(seed: u64) -> bool {
+    (seed / 4).is_multiple_of(2)
+}
+
+fn start_at_either_version(seed: u64) -> Result<World, String> {
+    World::with_leader(Plan { is_old: is_old(seed), ..scene_plan(seed, 3) })
 }
 
 /// The leader of five nodes is lost twice. Its clients at three nodes remain.
@@ -187,7 +232,8 @@ fn lose_leaders_under(
     let mut writers = Vec::new();
     for machine in 0..5 {
         for depth in [1, 4, 40] {
-            let writer = Writer { round, ..Writer::new(&mut world, machine, depth) };
+            let text_bytes = if depth == 4 { 70_000 } else { 5_000 };
+            let writer = Writer { round, text_bytes, ..Writer::new(&mut world, machine, depth) };
             setup.iter().try_for_each(|it| world.run_command(writer.client, it).map(drop))?;
             writers.push(writer);
         }
@@ -198,7 +244,6 @@ fn lose_leaders_under(
         let lost = leader(&world);
         writers.retain(|writer| world.clients[writer.client].machine != lost);
         world.stop(lost, rng.below(2) == 0, 3_600_000 * MS);
-        let is_answered = |_: &World, all: &[Writer]| all.iter().all(|it| it.expected.is_empty());
         run(&mut world, &mut writers, (rng, 2 * MS), is_answered)?;
     }
     finish_rounds(&mut world, &mut writers, rng)
@@ -227,6 +272,8 @@ fn writers_at_survivors_get_exact_replies_through_two_failovers() {
 fn reads_between_writes_get_their_replies_through_two_failovers() {
     let scene = |seed| lose_leaders_under(seed, &READING_ROUND, &[]);
     check_scene(32, scene, Fault::ScatteredReadUnlogged, "has changed nothing");
+    let result = Fault::UnloggedReadOvertaken.plant_in(|| on_seeds(32, scene));
+    assert!(result.as_ref().is_err_and(|it| it.contains("has changed nothing")), "{result:?}");
 }
 
 #[test]
@@ -240,11 +287,15 @@ fn tracking_clients_at_survivors_get_exact_replies_through_two_failovers() {
     on_seeds(24, |seed| lose_leaders_under(seed, &SHARED_ROUND, &SETUP)).unwrap();
 }
 
-/// A library sends everything again that has no reply when its connection closes.
+/// A library sends everything again that has no reply when its connection closes. Before cluster
+/// version 12, a failover closes those of subscribers.
 #[test]
 fn subscriber_is_disconnected_only_after_the_replies_to_its_writes() {
     let scene = |seed| {
-        let (mut world, rng) = (start(seed, 3)?, &mut Rng::new(seed));
+        let (mut world, rng) = (
+            World::with_leader(Plan { is_old: true, ..scene_plan(seed, 3) })?,
+            &mut Rng::new(seed),
+        );
         let first = leader(&world);
         let [subscriber, reader] = [(); 2].map(|()| world.open_client(others(first)[0]));
         world.run_command(subscriber, "HELLO 3")?;
@@ -278,10 +329,9 @@ fn doubled_dropped_and_misnumbered_writes_are_found() {
 #[test]
 fn tunnel_that_outlasts_a_split_runs_each_write_once() {
     let scene = |seed| {
-        let (mut world, rng) = (start(seed, 3)?, &mut Rng::new(seed));
+        let (mut world, rng) = (start_at_either_version(seed)?, &mut Rng::new(seed));
         let (first, count) = (leader(&world), 2 * world.plan.shards);
         let mut writers = [1, 1, 4].map(|depth| Writer::new(&mut world, others(first)[0], depth));
-        let is_answered = |_: &World, all: &[Writer]| all.iter().all(|it| it.expected.is_empty());
         run(&mut world, &mut writers, (rng, 5 * MS), is_answered)?;
         world.order(MembershipChange::Split(count));
         let has_split = |world: &World| world.machines.iter().all(|it| it.shards() == count);
@@ -292,13 +342,13 @@ fn tunnel_that_outlasts_a_split_runs_each_write_once() {
         run(&mut world, &mut writers, (rng, 0), is_answered)?;
         finish_rounds(&mut world, &mut writers, rng)
     };
-    check_scene(8, scene, Fault::TermOfSplitIgnored, "a wrong reply");
+    check_scene(16, scene, Fault::TermOfSplitIgnored, "a wrong reply");
 }
 
 #[test]
 fn rest_of_a_long_send_runs_once_after_a_split_and_a_failover() {
     let scene = |seed| {
-        let mut world = start(seed, 3)?;
+        let mut world = start_at_either_version(seed)?;
         let (first, count) = (leader(&world), 2 * world.plan.shards);
         let follower = others(first)[0];
         let (client, producer) = (world.open_client(follower), world.open_client(first));
@@ -325,15 +375,130 @@ fn rest_of_a_long_send_runs_once_after_a_split_and_a_failover() {
         world.stop(first, false, 3_600_000 * MS);
         match world.next_reply(client).map(|reply| flat(&reply)) {
             Ok(reply) if reply != "[gate first]" => Err(format!("a wrong reply: {reply}")),
-            Err(error) if !error.contains("disconnected") => Err(error),
+            Err(error) if !(is_old(seed) && error.contains("disconnected")) => Err(error),
             _ => Ok(()),
         }
     };
-    check_scene(4, scene, Fault::RestOfSendAssumedSettled, "a wrong reply");
+    check_scene(8, scene, Fault::RestOfSendAssumedSettled, "a wrong reply");
+}
+
+/// The connections between nodes that have been made since `older` were listed.
+pub(super) fn tunnels_since(world: &mut World, older: &[u64]) -> Vec<u64> {
+    let mut wires = world.wires.ids();
+    wires.retain(|id| {
+        !older.contains(id) && world.wires.get_mut(*id).is_some_and(|it| it.machine(0).is_some())
+    });
+    wires
+}
+
+#[test]
+fn writers_get_exact_replies_when_only_their_tunnels_break() {
+    let scene = |seed| {
+        let (mut world, rng) = (start(seed, 3)?, &mut Rng::new(seed));
+        let (first, links) = (leader(&world), world.wires.ids());
+        let mut writers = Vec::new();
+        for machine in others(first) {
+            writers.extend([1, 4, 40].map(|depth| Writer::new(&mut world, machine, depth)));
+        }
+        for _ in 0..3 {
+            run(&mut world, &mut writers, (rng, 10 * MS), |_, _| true)?;
+            tunnels_since(&mut world, &links).into_iter().for_each(|wire| world.break_wire(wire));
+            run(&mut world, &mut writers, (rng, 2 * MS), is_answered)?;
+        }
+        assert_eq!(leader(&world), first);
+        finish_rounds(&mut world, &mut writers, rng)
+    };
+    on_seeds(24, scene).unwrap();
+}
+
+/// The follower gives a tunnel up while a write is still on its way. After a split, the numbering
+/// of that write is on its way too.
+fn write_arrives_after_its_fence(seed: u64, splits: bool) -> Result<(), String> {
+    let mut world = start(seed, 3)?;
+    let (follower, links) = (others(leader(&world))[0], world.wires.ids());
+    let client = world.open_client(follower);
+    world.run_ok(client, "SET n 0")?;
+    let tunnel = tunnels_since(&mut world, &links)[0];
+    if splits {
+        let count = 2 * world.plan.shards;
+        world.order(MembershipChange::Split(count));
+        let has_split = |world: &World| world.machines.iter().all(|it| it.shards() == count);
+        world.run_until(TIMEOUT_NS, "the split", has_split)?;
+        world.pass_time(500 * MS)?;
+    }
+    let wire = world.wires.get_mut(tunnel).ok_or("the tunnel is closed")?;
+    wire.stalled = true;
+    let End::Node { conn, .. } = wire.ends[0] else { unreachable!("a node has opened the tunnel") };
+    world.send_commands(client, "INCR n")?;
+    world.pass_time(50 * MS)?;
+    world.add_for(follower, conn, QueuedInput::Ended(conn));
+    let first_reply = flat(&world.next_reply(client)?);
+    world.unstall(tunnel)?;
+    world.pass_time(100 * MS)?;
+    match [first_reply, flat(&world.run_command(client, "GET n")?)] {
+        replies if replies == ["1", "1"] => Ok(()),
+        replies => Err(format!("a wrong reply: {replies:?}")),
+    }
+}
+
+#[test]
+fn write_that_arrives_after_its_fence_does_not_run() {
+    let scene = |seed| write_arrives_after_its_fence(seed, false);
+    check_scene(8, scene, Fault::FencedTunnelRuns, "a wrong reply");
+    let scene = |seed| write_arrives_after_its_fence(seed, true);
+    check_scene(8, scene, Fault::FencedTunnelAccepted, "a wrong reply");
+}
+
+/// The links of the leader's last core stall, so it loses that core's shards and regains them.
+#[test]
+fn writers_stay_when_the_leader_loses_another_shard_than_the_first() {
+    let scene = |seed| {
+        let plan = Plan { shards: 4, cores: 2, ..scene_plan(seed, 3) };
+        let (mut world, rng) = (World::with_leader(plan)?, &mut Rng::new(seed));
+        let first = leader(&world);
+        let last_core = world.machines[first].cores() - 1;
+        let mut writers = [1, 4, 40].map(|depth| Writer::new(&mut world, others(first)[0], depth));
+        let stalled = stall_peer_links(&mut world, first, last_core);
+        run(&mut world, &mut writers, (rng, 1_000 * MS), |_, _| true)?;
+        stalled.into_iter().try_for_each(|wire| world.unstall(wire))?;
+        finish_rounds(&mut world, &mut writers, rng)
+    };
+    on_seeds(8, scene).unwrap();
+}
+
+/// The worker blocks at a follower, which is then elected, and later deposed with the job in doubt.
+#[test]
+fn worker_from_before_an_election_gets_its_job_at_the_deposed_leader() {
+    let scene = |seed| {
+        let mut world = start(seed, 3)?;
+        let first = leader(&world);
+        let workers = Vec::from_iter((0..3).map(|machine| world.open_client(machine)));
+        for machine in others(first) {
+            world.send_commands(workers[machine], &format!("BRPOP jobs{machine} 0"))?;
+        }
+        world.pass_time(100 * MS)?;
+        world.add_to_all(first, || QueuedInput::Failover);
+        world.pass_time(1_000 * MS)?;
+        let second = leader(&world);
+        let producer = world.open_client(second);
+        world.wires.cut = others(second).into_iter().map(|other| (other, second)).collect();
+        world.send_commands(producer, &format!("RPUSH jobs{second} job"))?;
+        world.pass_time(20 * MS)?;
+        depose(&mut world, &mut [], &mut Rng::new(seed))?;
+        match flat(&world.next_reply(workers[second])?) {
+            reply if reply == format!("[jobs{second} job]") => Ok(()),
+            reply => Err(format!("a wrong reply: {reply}")),
+        }
+    };
+    on_seeds(8, scene).unwrap();
 }
 
 /// Deposes the leader without stopping it, and lets it rejoin once another node leads.
-fn depose(world: &mut World, writers: &mut [Writer], rng: &mut Rng) -> Result<(), String> {
+pub(super) fn depose(
+    world: &mut World,
+    writers: &mut [Writer],
+    rng: &mut Rng,
+) -> Result<(), String> {
     let first = leader(world);
     let [one, other] = others(first)[..] else { unreachable!("there are three nodes") };
     // A leader that hears nothing still replicates its entries, so that most of them survive.
@@ -346,7 +511,7 @@ fn depose(world: &mut World, writers: &mut [Writer], rng: &mut Rng) -> Result<()
     run(world, writers, (rng, 3 * MS), |_, _| true)?;
     world.run_until(TIMEOUT_NS, "another leader", |world| leader(world) != first)?;
     world.mend()?;
-    run(world, writers, (rng, 0), |_, all| all.iter().all(|it| it.expected.is_empty()))
+    run(world, writers, (rng, 0), is_answered)
 }
 
 /// Returns the number of clients that were disconnected because their reply is lost.

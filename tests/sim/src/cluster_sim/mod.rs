@@ -23,8 +23,8 @@
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
 //! - The tests `transfers`, `takeovers`, `full_disks`, `stops`, `handovers`, `joins`, `pauses`,
-//!   `scans`, `publications` and `damaged_values` script scenarios that random seeds rarely reach,
-//!   some with the clients of `scripted`. `bounds` tests limits.
+//!   `scans`, `publications`, `exactly_once`, `listeners` and `damaged_values` script scenarios that
+//!   random seeds rarely reach, some with the clients of `scripted`. `bounds` tests limits.
 
 pub(crate) mod archive_slips;
 pub mod archives;
@@ -51,6 +51,8 @@ pub mod healing;
 pub mod history;
 pub mod holders;
 mod lasting_faults;
+#[cfg(test)]
+mod listeners;
 pub mod lone;
 mod long_turns;
 pub mod machine;

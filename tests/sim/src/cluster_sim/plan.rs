@@ -28,6 +28,8 @@ pub struct Plan {
     pub buggify: bool,
     /// The cluster begins at an old version, which is raised. Nodes are upgraded and downgraded.
     pub upgrades: bool,
+    /// All nodes run the previous release, and so its cluster version.
+    pub is_old: bool,
     /// Clients sometimes send WAIT.
     pub waits: bool,
     /// Clients use keys with a TTL.
@@ -61,6 +63,8 @@ pub struct Plan {
     /// Little log retention and frequent checkpoints: lagging nodes need a slow checkpoint
     /// transfer.
     pub forgetful: bool,
+    /// Nodes keep as many entries for each other as by default, so no brief lag needs a checkpoint.
+    pub keeps_entries: bool,
     /// Nodes prove to each other that they have the cluster's token. Programs of version 5 then
     /// encrypt their links, and pin each other's keys.
     pub proves: bool,
@@ -105,6 +109,7 @@ impl Plan {
             retimed,
             buggify: Plan::buggifies(seed),
             upgrades: Plan::upgrades_of(seed),
+            is_old: false,
             waits: Plan::waits_of(seed),
             ending_keys: Plan::ending_keys_of(seed),
             tells: Plan::tells_of(seed),
@@ -126,6 +131,7 @@ impl Plan {
             grows: nodes > 2 && Plan::grows_of(seed),
             transactions_percent: Plan::transactions_of(seed),
             forgetful: false,
+            keeps_entries: false,
             spreads: false,
             splits: false,
             heals: seed % 39 > 13,

@@ -159,6 +159,8 @@ pub fn plan(seed: u64) -> Plan {
         retimed: false,
         buggify: false,
         upgrades: false,
+        is_old: false,
+        keeps_entries: false,
         waits: false,
         ending_keys: false,
         tells: false,

@@ -53,6 +53,13 @@ impl World {
         self.upgrade_later();
     }
 
+    pub(super) fn begin_with_old_release(&mut self) {
+        for config in self.machines.iter_mut().map(|machine| &mut machine.config) {
+            config.applied = versions_up_to(VERSION_MIN);
+            config.cluster.iter_mut().for_each(|it| it.founded = Version::OLDEST_SERVED);
+        }
+    }
+
     /// A machine that is to join runs the newest binary.
     pub(crate) fn upgrade_new(&mut self, machine: usize) {
         if self.plan.upgrades {

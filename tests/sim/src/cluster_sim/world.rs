@@ -313,6 +313,9 @@ impl World {
         if plan.upgrades {
             self.begin_upgrades();
         }
+        if plan.is_old {
+            self.begin_with_old_release();
+        }
         for machine in 0..count {
             self.boot(machine)?;
         }

@@ -1,5 +1,4 @@
-//! Tests Pub/Sub across nodes. The leader holds all subscriptions, so its failure disconnects
-//! subscribers.
+//! Tests Pub/Sub across nodes. The leader holds all subscriptions.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -399,9 +398,8 @@ fn subscribers_that_wait_for_a_local_read_survive_a_hand_over() {
     assert_eq!(listener.read().unwrap(), words(&["message", "a", "last"]));
 }
 
-/// After a failure, subscribers at all nodes are disconnected, as they may have missed messages.
 #[test]
-fn subscribers_survive_a_hand_over_and_are_closed_when_the_leader_dies() {
+fn subscribers_outlast_a_hand_over_and_a_killed_leader() {
     let (mut cluster, first, _) = start();
     let mut listeners = everywhere(&cluster);
     for listener in &mut listeners {
@@ -419,12 +417,13 @@ fn subscribers_survive_a_hand_over_and_are_closed_when_the_leader_dies() {
     }
     cluster.kill(leader).unwrap();
     assert_ne!(cluster.leader().unwrap(), leader);
-    listeners.iter_mut().for_each(assert_closed);
-    await_that("it is served", || ordinary.run("PUBLISH a y").unwrap() == Value::Integer(0));
-    listeners = everywhere(&cluster);
+    listeners.drain(2 * leader..2 * leader + 2).for_each(|mut it| assert_closed(&mut it));
+    assert!(matches!(ordinary.run("PUBLISH a y").unwrap(), Value::Integer(0..=4)));
+    for listener in &mut listeners {
+        assert_eq!(listener.read().unwrap(), words(&["message", "a", "y"]));
+    }
     let mut names = BTreeSet::new();
     for (n, listener) in listeners.iter_mut().enumerate() {
-        check(listener, "SUBSCRIBE a", confirmation("subscribe", "a", 1));
         let name = format!("own:{n}");
         check(listener, &format!("SUBSCRIBE {name}"), confirmation("subscribe", &name, 2));
         names.insert(name);

@@ -96,15 +96,32 @@ impl Replies {
         (last.batch_replies > 0).then_some(last.batch_replies.into())
     }
 
-    /// Keeps the first `count` ready replies, and discards all other replies and slots. Returns
-    /// false, and keeps nothing, if fewer are ready or if `is_refusal` matches one of them.
+    /// Keeps the first `count` ready replies and all pushes, and discards the other replies and
+    /// slots. Returns false, and keeps nothing, if fewer are ready or `is_refusal` matches one.
     pub(crate) fn keep_first(&mut self, count: usize, is_refusal: impl Fn(&[u8]) -> bool) -> bool {
-        let buffer = std::mem::take(&mut self.ready);
-        let mut ready = self.splice(buffer).parts().collect::<Vec<_>>().concat();
-        let starts = [vec![0], reply_ends([&ready[..]])].concat();
-        let is_whole = starts.len() > count
-            && !starts[..count].iter().any(|start| is_refusal(&ready[*start..]));
-        ready.truncate(if is_whole { starts[count] } else { 0 });
+        let strings = self.shared_strings.iter().flat_map(|it| &it.ready);
+        let ready_bytes = self.ready.len() + strings.map(|(_, it)| it.len()).sum::<usize>();
+        let unsent = self.unsent_parts().concat();
+        let (mut scanner, mut start) = (Scanner::default(), 0);
+        let (mut ready, mut kept_count) = (Vec::new(), 0);
+        while start < unsent.len() {
+            let (used, kind) = scanner.scan(&unsent[start..]);
+            let frame = &unsent[start..start + used];
+            start += used;
+            match kind {
+                ScanResult::Push if scanner.is_between() => ready.extend_from_slice(frame),
+                ScanResult::Reply { .. } if kept_count < count => {
+                    if start > ready_bytes || is_refusal(frame) {
+                        break;
+                    }
+                    kept_count += 1;
+                    ready.extend_from_slice(frame);
+                }
+                _ => {}
+            }
+        }
+        let is_whole = kept_count == count;
+        ready.truncate(if is_whole { ready.len() } else { 0 });
         let Replies { sending_bytes, order, origin, kept, check, .. } = std::mem::take(self);
         *self = Replies { ready, sending_bytes, order, origin, kept, check, ..Replies::default() };
         // Send the kept replies at once, without waiting for the commands that run again.

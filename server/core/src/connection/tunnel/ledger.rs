@@ -18,6 +18,11 @@ pub(crate) struct Ledger {
     pub first_count: u64,
     /// The only term of shard 0 in which the commands can run.
     pub term: Term,
+    /// When the numbering began, if the cluster's version has fences that name a tunnel. Without
+    /// them, only a later term settles the commands.
+    pub began_ns: Option<u64>,
+    /// A fence that names this numbering has been reached.
+    pub is_fenced: bool,
     /// Whether the leader also logs the replies of commands that change nothing.
     pub keeps_replies: bool,
     /// Whether a write has ever waited for replies that were not logged. If so, the reply is logged
@@ -45,6 +50,8 @@ impl Ledger {
             first_id,
             first_count,
             term,
+            began_ns: None,
+            is_fenced: false,
             keeps_replies: false,
             has_waited: false,
             skipped_before: 0,

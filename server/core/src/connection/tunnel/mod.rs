@@ -1,18 +1,22 @@
 //! A follower's state for proxying one client to the leader: the command [`queue`], the reply
 //! [`scanner`], the internal protocol ([`words`]), and tracking and MONITOR state ([`listens`]).
-//! The `ledger` has each `outcome` that the log shows for a command in flight.
+//! The `ledger` has each `outcome` that the log shows for a command in flight, and `reply_rate`
+//! bounds those of reads. `subscriber` has what a later leader must know of the subscriptions.
 
 pub(crate) mod ledger;
 pub mod listens;
 pub(crate) mod outcome;
 pub mod queue;
+mod reply_rate;
 mod results;
 pub mod scanner;
+mod subscriber;
 pub mod words;
 
 use base::limits::{TUNNEL_RETRIES_DOUBLED_MAX, TUNNEL_RETRY_NS_MIN};
 use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
+use faults::Fault;
 use listens::UpstreamObserver;
 use queue::Queue;
 use replication::group::NodeId;
@@ -20,7 +24,7 @@ use replication::link::LinkError;
 use replication::link::hello::Hello;
 use replication::link::proof::{Caller, Step};
 use scanner::Scanner;
-use words::{AGAIN, RESOLVED_LETTER, write_command};
+use words::{AGAIN, RESOLVED_LETTER, find_number, write_command};
 
 #[derive(Debug, Default)]
 pub struct Tunnel {
@@ -28,8 +32,12 @@ pub struct Tunnel {
     pub(crate) upstream: Upstream,
     /// Present once the commands on the connection to the leader are numbered.
     pub(crate) ledger: Option<ledger::Ledger>,
+    /// The term of the last ledger that the log has settled.
+    pub(crate) lost_term: u64,
     pub(crate) scanner: Scanner,
     pub(crate) observer: UpstreamObserver,
+    pub(crate) subscriber: subscriber::UpstreamSubscriber,
+    pub(crate) reply_rate: reply_rate::ReplyRate,
     /// The incomplete value that is being received. No local reply may land in the middle of a
     /// push, and a read whose reply the client has not seen can be repeated.
     pub(crate) partial_value: Vec<u8>,
@@ -79,6 +87,24 @@ impl Tunnel {
         }
     }
 
+    /// Takes the subscriptions that the leader has returned for its successor, if any.
+    pub(crate) fn follow_hand_over(&mut self) {
+        let commands = std::mem::take(&mut self.incoming_subscriptions);
+        let Some(term) = find_number(&commands, 1) else { return };
+        // With its cursor, the client can go on even if it arrives too late for the hand-over.
+        self.resubscription = self.subscriber.encode_resumption(term).unwrap_or(commands);
+    }
+
+    /// Whether a command must wait for the replies to the queued ones, because a failover could
+    /// otherwise keep a write and lose the reply to an earlier command. `is_logged`: it may write.
+    #[inline]
+    pub(crate) fn must_wait(&self, is_logged: bool, now_ns: u64) -> bool {
+        let takes_turns = self.reply_rate.is_exceeded(now_ns) && !self.queue.is_empty();
+        (is_logged && self.queue.has_unloggable()
+            || takes_turns && is_logged != self.queue.has_logged())
+            && !Fault::UnloggedReadOvertaken.is_injected()
+    }
+
     /// Whether a connection to the leader is needed. A client with BCAST may fill its cache through
     /// other connections, so it needs invalidations even while it sends nothing.
     pub(crate) fn has_work(&self) -> bool {
@@ -92,7 +118,7 @@ impl Tunnel {
             .write_tracking(out, is_caching_given.unwrap_or(self.observer.is_caching_given));
         out.extend_from_slice(&self.resubscription);
         if self.queue.repeats_publication() {
-            write_command(out, [AGAIN].into_iter());
+            write_command(out, [AGAIN, self.lost_term.to_string().as_bytes()].into_iter());
         }
     }
 
@@ -100,6 +126,7 @@ impl Tunnel {
         self.queue.memory_bytes()
             + self.partial_value.capacity()
             + self.resubscription.capacity()
+            + self.subscriber.memory_bytes()
             + self.ledger.as_ref().map_or(0, ledger::Ledger::memory_bytes)
     }
 
@@ -183,6 +210,8 @@ impl Tunnel {
         self.scanner = Default::default();
         self.partial_value = Vec::new();
         self.inner_letter = None;
+        self.subscriber.reset_upstream();
+        self.reply_rate.reply_bytes = 0;
         self.incoming_subscriptions = Vec::new();
         self.is_retiring = false;
         self.preface = Vec::new();

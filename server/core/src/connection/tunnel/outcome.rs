@@ -103,6 +103,11 @@ impl Origin {
         self.label(0).map_or(self.count | NUMBERED_TICKET, |label| label.0)
     }
 
+    /// The label of the command with this number.
+    pub(crate) fn label_of(&self, number: u64) -> Option<Label> {
+        self.label(number as i64 - self.count as i64)
+    }
+
     /// The label of the command that is `distance` positions after the current one.
     #[inline]
     pub(crate) fn label(&self, distance: i64) -> Option<Label> {

@@ -42,8 +42,12 @@ pub struct ProxiedCommand {
     pub harmless: bool,
     /// The command acts only through the log, which then has its outcome (ADR 112).
     pub(crate) is_logged: bool,
-    /// The command publishes, and changes nothing else. It is sent again after an election.
+    /// The command publishes, and changes nothing else. It is sent again unless the log has it.
     pub(crate) publishes: bool,
+    /// The log may lack the command's reply although a later write survives.
+    pub(crate) is_unloggable: bool,
+    /// The command is CLIENT CACHING.
+    pub(crate) sets_caching: bool,
     /// CLIENT CACHING applies to this command.
     pub(crate) follows_caching: bool,
     /// An earlier leader may have run the command.
@@ -103,6 +107,8 @@ pub struct Queue {
     answered_count: u64,
     /// The queued commands with `is_logged`.
     logged_count: usize,
+    /// Those with `is_unloggable`.
+    unloggable_count: usize,
 }
 
 /// A costly command is given up once this many leaders were lost with it. It may be the cause.
@@ -157,6 +163,14 @@ impl Queue {
 
     pub(crate) fn repeats_publication(&self) -> bool {
         self.commands.iter().any(|item| item.publishes && item.is_repeated)
+    }
+
+    pub(crate) fn has_logged(&self) -> bool {
+        self.logged_count > 0
+    }
+
+    pub(crate) fn has_unloggable(&self) -> bool {
+        self.unloggable_count > 0
     }
 
     pub(crate) fn has_blocking(&self) -> bool {
@@ -243,6 +257,7 @@ impl Queue {
         item.bytes = self.buffer.len() - start;
         item.replies_to_skip = item.hidden;
         self.logged_count += usize::from(item.is_logged);
+        self.unloggable_count += usize::from(item.is_unloggable);
         match item.kind {
             Kind::Plain | Kind::Subscribe => {}
             Kind::Watch => self.watches_at_back = true,
@@ -354,6 +369,7 @@ impl Queue {
         self.has_partial_reply = false;
         self.answered_count += first.command_count();
         self.logged_count -= usize::from(first.is_logged);
+        self.unloggable_count -= usize::from(first.is_unloggable);
         if let Some((count, reply)) = self.killed.take() {
             write_kill_reply(out, count, &reply);
         }
@@ -408,6 +424,7 @@ impl Queue {
                 self.buffer.extend_from_slice(&encoded[..item.session_bytes]);
                 write_command(&mut self.buffer, [name].into_iter());
                 self.logged_count -= usize::from(item.is_logged);
+                self.unloggable_count -= usize::from(item.is_unloggable);
                 let shown = if item.silent { Box::default() } else { reply.into() };
                 *item = ProxiedCommand {
                     kind,
@@ -495,6 +512,23 @@ impl Queue {
             }
         }
         *self = Queue::default();
+    }
+
+    /// The commands as their client has sent them, if the client gets each of their replies.
+    pub(crate) fn as_plain_input(&self) -> Option<Vec<u8>> {
+        let (mut out, mut start) = (Vec::new(), self.answered);
+        for item in &self.commands {
+            if item.silent
+                || item.local_reply.is_some()
+                || item.hidden > 0
+                || !item.after.is_empty()
+            {
+                return None;
+            }
+            out.extend_from_slice(&self.buffer[start + item.session_bytes..start + item.bytes]);
+            start += item.bytes;
+        }
+        Some(out)
     }
 
     /// Encodes the queue as local input, for when this node becomes the leader.

@@ -1,8 +1,11 @@
 //! Finds reply boundaries in the leader's RESP stream, incrementally and without decoding values.
 
+use base::machine::messages::Position;
 use memchr::memchr;
 
-use super::words::{MOVED_LETTER, PUSH_LETTER, RESOLVED_LETTER};
+use super::words::{
+    CHANGE_LETTER, LOGGED_LETTER, MOVED_LETTER, PROGRESS_LETTER, PUSH_LETTER, RESOLVED_LETTER,
+};
 
 /// The kind of a scanned part of the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +41,11 @@ enum State {
     },
     /// After the NUL that starts an internal message.
     ControlType,
+    /// In the position of an internal message, of which `filled` bytes have been read.
+    ControlPosition {
+        letter: u8,
+        filled: usize,
+    },
     ControlEnd {
         letter: u8,
     },
@@ -55,9 +63,15 @@ pub struct Scanner {
     next_is_push: bool,
     /// The value being read is the reply itself, not a part of it.
     is_top_level: bool,
+    position: [u8; Position::BYTES],
 }
 
 impl Scanner {
+    /// The position in the last internal message that had one.
+    pub(crate) fn position(&self) -> Position {
+        Position::decode(self.position)
+    }
+
     /// Whether the input so far ends at the boundary of a reply or message.
     pub(crate) fn is_between(&self) -> bool {
         self.state == State::TypeByte && self.remaining == 0
@@ -104,13 +118,29 @@ impl Scanner {
                     }
                 }
                 State::ControlType => {
-                    self.state = State::ControlEnd { letter: bytes[offset] };
+                    self.state = match bytes[offset] {
+                        letter @ (CHANGE_LETTER | LOGGED_LETTER | PROGRESS_LETTER) => {
+                            State::ControlPosition { letter, filled: 0 }
+                        }
+                        letter => State::ControlEnd { letter },
+                    };
                     offset += 1;
+                }
+                State::ControlPosition { letter, filled } => {
+                    let count = (Position::BYTES - filled).min(bytes.len() - offset);
+                    self.position[filled..][..count].copy_from_slice(&bytes[offset..][..count]);
+                    offset += count;
+                    self.state = match filled + count {
+                        Position::BYTES => State::ControlEnd { letter },
+                        filled => State::ControlPosition { letter, filled },
+                    };
                 }
                 State::ControlEnd { letter } => {
                     self.state = State::TypeByte;
-                    self.next_is_push =
-                        matches!(letter, PUSH_LETTER | RESOLVED_LETTER | MOVED_LETTER);
+                    self.next_is_push = matches!(
+                        letter,
+                        PUSH_LETTER | LOGGED_LETTER | RESOLVED_LETTER | MOVED_LETTER
+                    );
                     return (offset + 1, ScanResult::Inner(Some(letter)));
                 }
             }
@@ -123,7 +153,9 @@ impl Scanner {
             }
         }
         let result = match self.state {
-            State::ControlType | State::ControlEnd { .. } => ScanResult::Inner(None),
+            State::ControlType | State::ControlPosition { .. } | State::ControlEnd { .. } => {
+                ScanResult::Inner(None)
+            }
             _ if self.is_push => ScanResult::Push,
             _ => ScanResult::Part,
         };
@@ -231,7 +263,10 @@ mod tests {
             (b"_\r\n", plain),
             (b"\0P\n", ScanResult::Inner(Some(b'P'))),
             (b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$0\r\n\r\n", ScanResult::Push),
+            (b"\0W\n\0*3\r\n\0\0\n\n\0\0\0\0\0\0\n", ScanResult::Inner(Some(b'W'))),
             (b"*0\r\n", array),
+            (b"\0L0123456789abcdef\n", ScanResult::Inner(Some(b'L'))),
+            (b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$0\r\n\r\n", ScanResult::Push),
             (b"\0P\n", ScanResult::Inner(Some(b'P'))),
             (b">3\r\n$7\r\nmessage\r\n$1\r\na\r\n$0\r\n\r\n", ScanResult::Push),
             (b"+OK\r\n", plain),

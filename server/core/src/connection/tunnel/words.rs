@@ -5,13 +5,15 @@
 //! | --- | --- |
 //! | `\0client id peer local age_ms` | identifies the client; sent once, first |
 //! | `\0session db protocol name lib-name lib-ver flags` | session state for the next commands |
-//! | `\0origin id term` | numbers the next commands, and binds them to a term of shard 0 |
+//! | `\0origin id term [time]` | numbers the next commands, and binds them to a term of shard 0 |
 //! | `\0keep 1` or `0` | whether to log the replies of commands that change nothing |
 //! | `\0resubscribe term kind more name…` | restores subscriptions that left the leader of `term` |
+//! | `\0resume term more position copies [start name]…` | restores subscriptions and their cursor |
 //! | `\0track caching on option…` | restores CLIENT TRACKING; `caching` is 1 after CLIENT CACHING |
-//! | `\0again` | a PUBLISH follows that an earlier leader may have delivered |
+//! | `\0again term` | a PUBLISH follows that the leader of `term` may have delivered |
 //!
-//! ADR 112 explains `\0origin` and `\0keep`.
+//! ADR 112 explains `\0origin` and `\0keep`, and ADR 126 explains `\0resume`. Its `term` is 0
+//! unless a hand-over has moved the subscriber. A `start` is the kind as a byte, and a position.
 //!
 //! `kind` is 0 for channels, 1 for patterns and 2 for shard channels. `more` is 0 in a client's
 //! last such command, and 1 in the others.
@@ -35,17 +37,24 @@
 //!
 //! | message | meaning |
 //! | --- | --- |
-//! | `\0A\n` | all subscriptions of `\0resubscribe` are restored |
+//! | `\0A\n` | all subscriptions of `\0resubscribe` or `\0resume` are restored |
 //! | `\0B\n` | unanswered commands were not run: resend them to the new leader |
 //! | `\0C\n` | disconnect this client |
+//! | `\0F position\n` | confirmations follow; new subscriptions begin at this position |
+//! | `\0L position\n` | the next value is a copy of the logged message at this position |
 //! | `\0M\n` | the next value is a `\0resubscribe` for the new leader |
 //! | `\0P\n` | the next value is a push, even if it looks like a reply |
 //! | `\0R\n` | the next value replaces the blocked command on a resend |
 //! | `\0S\n` or `\0U\n` | a subscription command is done; the client is subscribed, or not |
 //! | `\0T\n` | invalidations are redirected to this client |
+//! | `\0V\n` | messages are not logged from here on |
+//! | `\0W position\n` | the subscriber has all messages before this position |
+//!
+//! A position has 16 bytes, and follows its letter directly.
 
 use std::ops::Range;
 
+use base::machine::messages::Position;
 use engine::args::Args;
 use engine::number::parse_i64;
 
@@ -63,6 +72,13 @@ pub(crate) const UNSUBSCRIBED: &[u8] = b"\0U\n";
 pub(crate) const PUSH_LETTER: u8 = b'P';
 pub(crate) const SUBSCRIBED_LETTER: u8 = b'S';
 pub(crate) const UNSUBSCRIBED_LETTER: u8 = b'U';
+
+/// Sent only if the cluster's version has logged messages.
+pub(crate) const CHANGE_LETTER: u8 = b'F';
+pub(crate) const LOGGED_LETTER: u8 = b'L';
+pub(crate) const PROGRESS_LETTER: u8 = b'W';
+pub(crate) const UNLOGGED: &[u8] = b"\0V\n";
+pub(crate) const UNLOGGED_LETTER: u8 = b'V';
 
 /// Sent only for XREAD.
 pub(crate) const RESOLVED_LETTER: u8 = b'R';
@@ -82,6 +98,7 @@ pub(crate) const ORIGIN: &[u8] = b"\0origin";
 pub(crate) const KEEP: &[u8] = b"\0keep";
 pub(crate) const SESSION: &[u8] = b"\0session";
 pub(crate) const RESUBSCRIBE: &[u8] = b"\0resubscribe";
+pub(crate) const RESUME: &[u8] = b"\0resume";
 pub(crate) const TRACK: &[u8] = b"\0track";
 pub(crate) const AGAIN: &[u8] = b"\0again";
 pub(crate) const MODE: &[u8] = b"\0mode";
@@ -103,6 +120,14 @@ pub(crate) fn write_command<'a>(
 pub(crate) fn write_resolved(out: &mut Vec<u8>, command: Args<'_>) {
     out.extend_from_slice(&[0, RESOLVED_LETTER, b'\n']);
     write_command(out, command.iter_from(0));
+}
+
+#[inline]
+pub(crate) fn write_position(out: &mut Vec<u8>, letter: u8, position: Position) {
+    let mut message = [b'\n'; Position::BYTES + 3];
+    message[..2].copy_from_slice(&[0, letter]);
+    message[2..][..Position::BYTES].copy_from_slice(&position.encode());
+    out.extend_from_slice(&message);
 }
 
 pub(crate) fn write_word(out: &mut Vec<u8>, arg: &[u8]) {
@@ -128,6 +153,13 @@ pub(crate) fn find_word(command: &[u8], index: usize) -> Option<Range<usize>> {
         start = end;
     }
     None
+}
+
+/// The value of an argument of such a command.
+pub(crate) fn find_number(command: &[u8], index: usize) -> Option<u64> {
+    let word = command.get(find_word(command, index)?)?;
+    let digits = word.trim_ascii_end().rsplit(|byte| *byte == b'\n').next()?;
+    parse_i64(digits)?.try_into().ok()
 }
 
 fn write_length_prefix(out: &mut Vec<u8>, kind: u8, count: usize) {

@@ -7,13 +7,16 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
 use engine::command::table::find_command;
+use engine::reply::Protocol;
+use faults::Fault;
 
 use super::state::{FrozenClient, KeptCommand};
 use crate::admin::transaction::multi;
+use crate::connection::listener::Mode;
 use crate::connection::replies::kept::Trace;
 use crate::connection::timeout::with_rest;
 use crate::connection::tunnel::queue::settlement::DoubtCause;
-use crate::connection::tunnel::words::write_command;
+use crate::connection::tunnel::words::{write_command, write_mode};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -21,6 +24,8 @@ use crate::failover::lead::IN_DOUBT;
 use crate::metrics::counters::Counter;
 use crate::replica::lead::serving::READ_ONLY;
 use crate::routes::tunnel::follower::{acts_through_log, is_repeatable};
+use crate::routes::tunnel::session::write_end;
+use crate::routes::tunnel::upstream::empty_cache;
 
 impl KeptCommand {
     fn server_command(&self) -> Option<ServerCommand> {
@@ -29,6 +34,11 @@ impl KeptCommand {
 
     fn is_rejected(&self) -> bool {
         self.traces.iter().any(|trace| matches!(trace, Trace::Rejected))
+    }
+
+    /// Whether a message of the command has reached a subscriber without being logged.
+    fn has_published(&self) -> bool {
+        self.traces.iter().any(|trace| matches!(trace, Trace::Published))
     }
 
     /// The command to run again. A blocking command keeps its resolved stream ids and its deadline.
@@ -70,7 +80,11 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, DoubtCause
     let input = &replies.kept.bytes[boundary.offset..];
     let (mut commands, ends) = parse(input, boundary.count + 1..=count + batched as u64);
     let is_irregular = |command: &KeptCommand| {
-        command.spec.is_some_and(|it| it.is_subscribe() || it.is(Property::IrregularReplies))
+        let is_irregular = |spec: &CommandSpec| match spec.is_subscribe() {
+            true => command.number > answered,
+            false => spec.is(Property::IrregularReplies),
+        };
+        command.spec.is_some_and(is_irregular)
             || matches!(command.server_command(), Some(ServerCommand::Reset))
     };
     // The kept input must agree with what the connection has consumed.
@@ -108,8 +122,8 @@ fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
         && connection.pieces.is_none()
         && connection.skipper.is_none()
         && (!connection.closing || has_quit)
-        && !connection.is_subscribed()
-        && !connection.listening.is_bound_to_leader();
+        && (!connection.is_subscribed() || connection.protocol == Protocol::Resp3)
+        && !connection.listening.ends_with_leader();
     match connection.waiting {
         _ if !is_plain => None,
         Waiting::Nothing | Waiting::Delegation | Waiting::Publishing => Some((0, 0)),
@@ -161,16 +175,18 @@ fn parse(input: &[u8], numbers: impl Iterator<Item = u64>) -> (Vec<KeptCommand>,
 
 impl FrozenClient {
     /// Delivers the replies up to command `last_write`, and returns the later commands to the query
-    /// buffer. `survivors` has the last surviving entry of each shard.
+    /// buffer. So it does with the messages after `last_message`, whose replies it has delivered.
+    /// `survivors` has the last surviving entry of each shard.
     pub(super) fn resume(
         self,
         core: &mut Core,
-        last_write: u64,
+        [last_write, last_message]: [u64; 2],
         survivors: &[u64],
     ) -> Result<(), DoubtCause> {
         let Some(mut connection) = core.clients.connections.take(self.conn) else { return Ok(()) };
         connection.replies.open(|shard| survivors[usize::from(shard)]);
-        let result = self.rewind(core, &mut connection, last_write.max(self.answered));
+        let [last_done, last_message] = [last_write, last_message].map(|it| it.max(self.answered));
+        let result = self.rewind(core, &mut connection, last_done, last_message);
         match result {
             Ok(()) => core.reschedule_connection(connection),
             Err(_) => core.clients.connections.put_back(connection),
@@ -183,6 +199,7 @@ impl FrozenClient {
         core: &mut Core,
         connection: &mut Connection,
         last_done: u64,
+        last_message: u64,
     ) -> Result<(), DoubtCause> {
         let (done, lost) =
             self.commands.split_at(self.commands.partition_point(|it| it.number <= last_done));
@@ -226,6 +243,13 @@ impl FrozenClient {
         connection.replies.discard_from(start);
 
         let mut input = Vec::new();
+        let messages = lost_messages(done, last_message);
+        if !messages.is_empty() && !Fault::LostMessageAnswered.is_injected() {
+            connection.replays.push(connection.transaction.take());
+            write_mode(&mut input, false);
+            messages.iter().for_each(|it| write_command(&mut input, it.as_args().iter_from(0)));
+            write_end(&mut input, ReplyMode::On);
+        }
         for command in lost {
             let args = command.repetition(core.context.now.mono_ns);
             write_command(&mut input, args.as_args().iter_from(0));
@@ -238,6 +262,14 @@ impl FrozenClient {
         connection.needs_bytes = false;
         connection.replies.kept.is_frozen = false;
         core.waiting.leave(connection);
+        if let Some(tunnel) = &mut connection.tunnel {
+            // The first command may have followed CLIENT CACHING. Tracking too much is harmless.
+            let mode = tunnel.observer.tracking.as_ref().map(|tracking| tracking.mode);
+            tunnel.observer.is_caching_given = mode == Some(Mode::OptIn);
+            core.tunnels.dirty.push(connection.id);
+            // Invalidations for the replies above may have been lost.
+            empty_cache(connection);
+        }
         Ok(())
     }
 
@@ -259,6 +291,25 @@ impl FrozenClient {
     }
 }
 
+/// The PUBLISH commands outside transactions, after `last_message`, that have reached nobody.
+fn lost_messages(done: &[KeptCommand], last_message: u64) -> Vec<&OwnedArgs> {
+    use ServerCommand::{Discard, Exec, Multi, Publish};
+    let (mut messages, mut is_queued) = (Vec::new(), false);
+    for command in done {
+        match (command.server_command(), command.is_rejected()) {
+            (Some(Multi), false) => is_queued = true,
+            (Some(Discard), false) | (Some(Exec), _) => is_queued = false,
+            (Some(Publish), false)
+                if !is_queued && command.number > last_message && !command.has_published() =>
+            {
+                messages.push(&command.args)
+            }
+            _ => {}
+        }
+    }
+    messages
+}
+
 /// Whether the `lost` commands can safely run again, because their first run has left no effect
 /// outside the lost entries. `open` has the earlier commands of the transaction that they continue.
 fn may_run_again(open: &[KeptCommand], lost: &[KeptCommand]) -> bool {
@@ -272,7 +323,7 @@ fn may_run_again(open: &[KeptCommand], lost: &[KeptCommand]) -> bool {
     };
     let setup_count = lost.iter().enumerate().take_while(is_setup).count();
     let is_clean = |command: &KeptCommand| match (command.server_command(), command.spec) {
-        _ if command.traces.iter().any(|trace| matches!(trace, Trace::Published)) => false,
+        _ if command.has_published() => false,
         _ if command.is_rejected() => true,
         (Some(Multi | Exec | Discard | Publish | Select | Quit), _) | (_, None) => true,
         (_, Some(spec)) => acts_through_log(spec) || is_repeatable(spec) && !spec.changes_session(),

@@ -169,14 +169,14 @@ impl Core {
 
     fn resume_frozen_clients(&mut self) {
         let Some(deposition) = self.end_deposition() else { return };
-        let last_writes = deposition.last_writes();
+        let (last_writes, last_messages) = (deposition.last_writes(), deposition.last_messages());
         for client in deposition.clients {
             let conn = client.conn;
-            let last_write = last_writes.get(&conn).copied().unwrap_or(0);
+            let last = [&last_writes, &last_messages].map(|it| it.get(&conn).copied().unwrap_or(0));
             let result = match client.began_ns > deposition.forgotten_ns
                 || Fault::ForgottenAuthorsIgnored.is_injected()
             {
-                true => client.resume(self, last_write, &deposition.survivors),
+                true => client.resume(self, last, &deposition.survivors),
                 false => Err(DoubtCause::Oversized),
             };
             result.unwrap_or_else(|cause| self.disconnect_in_doubt(conn, cause));
@@ -206,6 +206,16 @@ impl Deposition {
         by_core
     }
 
+    /// For each connection, the number of its last PUBLISH whose message has survived. The
+    /// coordinator reports them in order, and its earlier ones have survived too.
+    fn last_messages(&self) -> HashMap<ConnId, u64> {
+        let message = |author: &Author| match *author {
+            Author::Message { conn, number } => Some((conn, number)),
+            _ => None,
+        };
+        self.effective.iter().filter_map(message).collect()
+    }
+
     /// For each connection, the number of its last command whose changes have survived.
     fn last_writes(&self) -> HashMap<ConnId, u64> {
         let (mut last_writes, mut scatters) = (HashMap::new(), BTreeSet::new());
@@ -215,7 +225,9 @@ impl Deposition {
         };
         for author in &self.effective {
             match *author {
-                Author::Command { conn, number } => raise(conn, number),
+                Author::Command { conn, number } | Author::Message { conn, number } => {
+                    raise(conn, number)
+                }
                 Author::Scatter(_) if Fault::SurvivingScatterRepeated.is_injected() => {}
                 Author::Scatter(id) => _ = scatters.insert(id),
             }

@@ -21,6 +21,8 @@ pub struct Delegation {
     pub needed_shards: ShardSet,
     /// The client has forwarded commands that may not have run yet.
     pub follows_commands: bool,
+    /// The operation must not log messages, which would overtake earlier ones of its client.
+    pub defers_messages: bool,
     pub command: OwnedArgs,
     pub transaction: Option<Transaction>,
     // The client, for ACL checks and MONITOR.
@@ -47,7 +49,9 @@ pub enum DelegationResult {
     /// As `NotRun`, because a script needed these shards.
     NeedsOtherShards(ShardSet),
     Done {
+        /// The messages that it has not logged, and the size of those that it has.
         publications: Vec<Publication>,
+        logged_bytes: usize,
         command_count: u64,
         touched_shards: ShardSet,
     },

@@ -7,6 +7,8 @@ use base::machine::io::ConnId;
 pub enum Author {
     /// A connection's command with this number.
     Command { conn: ConnId, number: u64 },
+    /// Such a command that is a PUBLISH, whose message the coordinator has logged.
+    Message { conn: ConnId, number: u64 },
     /// All commands of the scatter with this id.
     Scatter(u64),
 }

@@ -5,12 +5,22 @@ use std::sync::Arc;
 use replication::group::NodeId;
 use replication::ids::Index;
 
-use crate::mesh::kinds::READ_POINT;
+use crate::mesh::kinds::{FENCE, READ_POINT};
 use crate::mesh::lead::LeaderEpoch;
 
 /// One released log index for each shard. With any write it includes the rest of that write's
 /// transaction, and all writes that were acknowledged before it.
 pub(crate) type ReadPoint = Arc<[Index]>;
+
+/// The tunnels that a follower has lost with writes in flight. The leader closes them, and its read
+/// point then includes all their outcomes (ADR 112).
+#[derive(Clone)]
+pub struct LostTunnels {
+    /// The first id of each, in ascending order. There is at least one.
+    pub first_ids: Arc<[u64]>,
+    /// The follower's monotonic time at which the newest of them began its numbering.
+    pub began_ns: u64,
+}
 
 /// A step in the exchange of a read point.
 #[derive(Clone)]
@@ -23,13 +33,15 @@ pub enum ReadPointMessage {
     Query {
         node: NodeId,
         asked_ns: u64,
+        lost: Option<LostTunnels>,
     },
     /// To all cores of the leader.
     Collect {
         node: NodeId,
         epoch: LeaderEpoch,
+        lost: Option<LostTunnels>,
     },
-    /// `None` from a core that does not lead in that epoch.
+    /// `None` from a core that does not lead in that epoch, or still runs a lost tunnel's commands.
     Collected {
         node: NodeId,
         indexes: Option<Vec<Index>>,
@@ -85,9 +97,22 @@ pub(crate) fn decode(node: NodeId, body: &[u8], shard_count: usize) -> Option<Re
     let ([asked_ns, indexes @ ..], []) = body.as_chunks::<8>() else { return None };
     let asked_ns = u64::from_le_bytes(*asked_ns);
     if indexes.is_empty() {
-        return Some(ReadPointMessage::Query { node, asked_ns });
+        return Some(ReadPointMessage::Query { node, asked_ns, lost: None });
     }
     let point = indexes.iter().map(|index| Index(u64::from_le_bytes(*index)));
     (indexes.len() == shard_count)
         .then(|| ReadPointMessage::Response { asked_ns, point: point.collect() })
+}
+
+pub(crate) fn encode_fence(id: u64, lost: &LostTunnels) -> Vec<u8> {
+    let numbers = [id, lost.began_ns].into_iter().chain(lost.first_ids.iter().copied());
+    numbers.flat_map(u64::to_le_bytes).chain([FENCE]).collect()
+}
+
+pub(crate) fn decode_fence(node: NodeId, body: &[u8]) -> Option<ReadPointMessage> {
+    let ([id, began_ns, first_ids @ ..], []) = body.as_chunks::<8>() else { return None };
+    let first_ids: Arc<[u64]> = first_ids.iter().copied().map(u64::from_le_bytes).collect();
+    let lost = LostTunnels { first_ids, began_ns: u64::from_le_bytes(*began_ns) };
+    let lost = Some(lost).filter(|it| !it.first_ids.is_empty() && it.first_ids.is_sorted())?;
+    Some(ReadPointMessage::Query { node, asked_ns: u64::from_le_bytes(*id), lost: Some(lost) })
 }

@@ -1,5 +1,7 @@
 //! Messages between a follower's cores about the outcomes of forwarded commands (ADR 112).
 
+use std::sync::Arc;
+
 use replication::ids::Term;
 
 use super::follower_read::ReadPoint;
@@ -10,6 +12,10 @@ pub enum OutcomeMessage {
     Applied(Vec<u8>),
     /// To all cores: a shard has skipped entries, whose outcomes are therefore unknown.
     Skipped,
+    /// From the coordinator: the shards have split, and the leader goes on serving older terms.
+    Split,
+    /// To the coordinator: a tunnel is lost. It has this first id, and began at this time.
+    Lost(u64, u64),
     /// From the coordinator: the term of shard 0 has changed.
     Term(Term),
     /// From the coordinator: the entries of all leaders before this term end before the point.
@@ -17,6 +23,6 @@ pub enum OutcomeMessage {
     Fence(Term, Option<ReadPoint>),
     /// To the coordinator: the sender has applied those entries, and passed their outcomes on.
     Reached(Term),
-    /// From the coordinator: all cores have.
-    Settled(Term),
+    /// From the coordinator: all cores have. The fence has named the tunnels with these first ids.
+    Settled(Term, Arc<[u64]>),
 }

@@ -6,6 +6,7 @@
 //! complete.
 
 use base::limits::ASIDE_NS_MAX;
+use engine::effect::outcome::for_each_outcome;
 use faults::Fault;
 use replication::ids::{Index, Lsn, ShardId, Term};
 
@@ -13,6 +14,7 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::replica::shard::{Aside, Replica, ReplicaState};
+use crate::replica::work::effects_of;
 use crate::store::Store;
 
 impl Replication {
@@ -78,6 +80,10 @@ pub(crate) fn try_restore_aside(
         return false;
     }
     let Aside { mut shard, last_index: last, .. } = *aside;
+    for entry in replica.pending.iter().take_while(|entry| entry.index <= last) {
+        let effects = effects_of(entry, id).unwrap_or_default();
+        for_each_outcome(effects, |outcome| context.outcomes.collect(context.node.node, outcome));
+    }
     replica.drop_pending_through(last);
     replica.applied = last;
     replica.enter(ReplicaState::Following);

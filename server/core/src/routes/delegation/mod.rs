@@ -118,6 +118,7 @@ pub(crate) fn send(
 ) {
     let shard = if let Way::Linked(shard) = way { shard } else { needed[0] };
     let follows_commands = connection.replies.awaited_of_cores() > 0;
+    let defers_messages = core.must_defer_messages(connection, spec);
     let header =
         ForwardedHead { reads_replica: false, ..core.forward_header(connection, spec, shard) };
     connection.expect_forwarded(header.ticket, false, command.bytes());
@@ -126,6 +127,7 @@ pub(crate) fn send(
         head: header,
         needed_shards: needed,
         follows_commands,
+        defers_messages,
         command,
         transaction: connection.transaction.take(),
         user: Arc::clone(connection.login.user()),
@@ -201,16 +203,24 @@ fn try_execute(core: &mut Core, delegation: &Delegation, held: &[u16]) -> Delega
         Ok(()) if !job.publications.is_empty() && core.replication.leadership.routes_by_slot() => {
             DelegationResult::NotRun
         }
+        Ok(()) if job.logs_messages && delegation.defers_messages => DelegationResult::NotRun,
         Ok(()) => {
             if let Some(started) = started {
                 let client = LoggedClient::Remote { core: delegation.origin, conn: head.conn };
                 core.context.complete_command(started, head.spec, args, job.replies.len(), client);
             }
+            core.drop_undo_logs(&job.touched);
+            let logged_bytes = core.log_job_messages(&mut job);
             commit_and_reply(core, delegation, &mut job);
             let publications = std::mem::take(&mut job.publications);
             let touched_shards = std::mem::take(&mut job.touched);
             core.scripts.keep(job);
-            return DelegationResult::Done { publications, command_count, touched_shards };
+            return DelegationResult::Done {
+                publications,
+                logged_bytes,
+                command_count,
+                touched_shards,
+            };
         }
         Err(Halt::NeedsShards { shards, .. }) => DelegationResult::NeedsOtherShards(shards),
         Err(Halt::OutOfTime | Halt::LargeCommand(_) | Halt::Failed(_)) => DelegationResult::NotRun,
@@ -224,7 +234,6 @@ fn try_execute(core: &mut Core, delegation: &Delegation, held: &[u16]) -> Delega
 }
 
 fn commit_and_reply(core: &mut Core, delegation: &Delegation, job: &mut Job) {
-    core.drop_undo_logs(&job.touched);
     let (origin, head) = (delegation.origin, &delegation.head);
     let (mut buffer, mut body) = (std::mem::take(&mut core.waiting.forwards.reply_buffer), None);
     match delegation.transaction {
@@ -272,6 +281,7 @@ fn on_result(core: &mut Core, delegation: Delegation) {
         _ if !is_awaited => {}
         DelegationResult::Done {
             publications,
+            logged_bytes,
             command_count: commands,
             touched_shards: touched,
         } => {
@@ -286,9 +296,7 @@ fn on_result(core: &mut Core, delegation: Delegation) {
                 connection.replies.order.record_write(&touched);
             } else if core.orders_writes() && connection.replies.origin.keeps_replies {
                 // A later write must not survive without this operation's outcome.
-                touched
-                    .iter()
-                    .for_each(|it| add_shard(&mut connection.replies.order.written_shards, *it));
+                touched.iter().for_each(|shard| connection.replies.order.record_outcome(*shard));
             }
             core.context.counters.add(Counter::Delegated, 1);
             connection.commands_total += commands;
@@ -296,6 +304,7 @@ fn on_result(core: &mut Core, delegation: Delegation) {
             let Core { context, store, waiting, pubsub, .. } = core;
             pubsub.transaction_messages = publications;
             pubsub.publish_after_commit(context, store, waiting, &mut connection);
+            core.await_job_messages(&mut connection, logged_bytes);
         }
         _ if connection.closing => connection.replies.open_answer(header.ticket),
         DelegationResult::NotRun | DelegationResult::NeedsOtherShards(_) => {

@@ -10,8 +10,9 @@ use replication::ids::{Index, ShardId};
 
 use super::state::{Collection, ReadPoints, broadcast, send};
 use crate::context::{COORDINATOR, Context};
+use crate::core::Core;
 use crate::mesh::lead::LeaderEpoch;
-use crate::mesh::routing::follower_read::{ReadPointMessage, encode};
+use crate::mesh::routing::follower_read::{LostTunnels, ReadPointMessage, encode};
 use crate::replica::Replication;
 
 pub(super) fn on_query(
@@ -20,25 +21,28 @@ pub(super) fn on_query(
     epoch: LeaderEpoch,
     node: NodeId,
     asked_ns: u64,
+    lost: Option<LostTunnels>,
 ) {
     if let Entry::Vacant(entry) = points.collections.entry(node) {
         let indexes = Some(vec![Index(0); context.shard_count()]);
         entry.insert(Collection { asked_ns, pending_cores: context.config.cores, indexes });
-        broadcast(context, &ReadPointMessage::Collect { node, epoch });
+        broadcast(context, &ReadPointMessage::Collect { node, epoch, lost });
     }
 }
 
 pub(super) fn on_collect(
-    context: &mut Context,
-    replication: &Replication,
+    core: &mut Core,
     node: NodeId,
     epoch: LeaderEpoch,
+    lost: Option<LostTunnels>,
 ) {
+    let are_closed = lost.is_none_or(|lost| core.close_lost_tunnels(node, &lost));
+    let Core { context, replication, .. } = core;
     let Replication { leadership, replicas, .. } = replication;
     let leads = leadership.is_single_leader()
         && leadership.epoch() == epoch
         && replicas.summary().all_serving;
-    let indexes = leads.then(|| replicas.released_with_transactions(context));
+    let indexes = (leads && are_closed).then(|| replicas.released_with_transactions(context));
     send(context, COORDINATOR, ReadPointMessage::Collected { node, indexes });
 }
 

@@ -26,11 +26,11 @@ pub(crate) fn on_message(core: &mut Core, step: ReadPointMessage) {
     match step {
         ReadPointMessage::Want => points.exchange.is_wanted = true,
         ReadPointMessage::Abandon => points.exchange.abandon(context),
-        ReadPointMessage::Query { node, asked_ns } => {
-            leader::on_query(points, context, replication.leadership.epoch(), node, asked_ns)
+        ReadPointMessage::Query { node, asked_ns, lost } => {
+            leader::on_query(points, context, replication.leadership.epoch(), node, asked_ns, lost)
         }
-        ReadPointMessage::Collect { node, epoch } => {
-            leader::on_collect(context, replication, node, epoch)
+        ReadPointMessage::Collect { node, epoch, lost } => {
+            leader::on_collect(core, node, epoch, lost)
         }
         ReadPointMessage::Collected { node, indexes } => {
             leader::on_collected(points, replication, node, indexes)

@@ -3,7 +3,7 @@
 //! Gain: one message each way serves all such commands of a turn, and no shard moves (ADR 4).
 
 use base::limits::COMMANDS_AHEAD_MAX;
-use base::placement::{ShardSet, add_shard};
+use base::placement::ShardSet;
 use base::resp::write_reply;
 use engine::args::Args;
 use engine::args::ArgsBatch;
@@ -44,7 +44,7 @@ impl Core {
             connection.replies.order.record_write(&[shard]);
         } else if connection.replies.origin.keeps_replies && self.orders_writes() {
             // A later write must not survive without this command's outcome.
-            add_shard(&mut connection.replies.order.written_shards, shard);
+            connection.replies.order.record_outcome(shard);
         }
         connection.replies.order.forwarded_shard = Some(shard);
         self.context.counters.add(Counter::Forwarded, 1);

@@ -129,6 +129,17 @@ impl Core {
         let client = JobClient::Local(connection);
         let result =
             JobSlice::new(self, client, &mut job, None, SCRIPT_SLICE_NS_MAX).run(spec, args);
+        // A long job may publish at any later time.
+        let may_publish = match result {
+            Ok(()) => job.logs_messages,
+            Err(Halt::Failed(_)) => false,
+            Err(_) => true,
+        };
+        if may_publish && self.must_defer_messages(connection, spec) {
+            self.undo_job(&mut job, connection.db);
+            connection.messages.deferred_number = connection.replies.origin.count;
+            return self.waiting.enter(connection, Waiting::for_release(args));
+        }
         let (needed, can_resume) = match result {
             Ok(()) => {
                 if self.trips.is_running() {
@@ -276,7 +287,8 @@ impl Core {
     /// Keeps a finished job's changes, and holds its reply until they commit on all its shards.
     pub(crate) fn commit_job(&mut self, connection: &mut Connection, mut job: Box<Job>) {
         self.drop_undo_logs(&job.touched);
-        if job.has_written && self.orders_writes() {
+        let logged_bytes = self.log_job_messages(&mut job);
+        if (job.has_written || job.logs_messages) && self.orders_writes() {
             self.order_job(connection, &job.touched);
         }
         let linked =
@@ -294,7 +306,9 @@ impl Core {
         if let Some(before) = linked {
             self.store.transactions.linked = before;
         }
-        if !job.publications.is_empty() {
+        if job.logs_messages {
+            self.await_job_messages(connection, logged_bytes);
+        } else if !job.publications.is_empty() {
             self.pubsub.transaction_messages = std::mem::take(&mut job.publications);
             self.pubsub.publish_after_commit(
                 &mut self.context,

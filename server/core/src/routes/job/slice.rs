@@ -29,6 +29,7 @@ use crate::admin::hello::apply_login;
 use crate::admin::info::requested_sections;
 use crate::connection::Connection;
 use crate::connection::session::SessionChange;
+use crate::connection::tunnel::outcome::Logged;
 use crate::long_jobs::job::{COMMANDS_PER_MEASUREMENT, CoreStatsRequest, Rollback};
 use crate::mesh::routing::fan_out::CoreRequest;
 
@@ -135,6 +136,9 @@ impl<'a> JobSlice<'a> {
         if self.job.rollback.is_some() {
             result = self.roll_back(transaction.is_some(), db);
         }
+        if result.is_ok() && self.job.touched.is_empty() && self.job.rollback.is_none() {
+            result = self.enlist_shard_for_log();
+        }
         if let JobClient::Local(connection) = &mut self.client {
             connection.transaction = taken;
             connection.reply_mode = reply_mode;
@@ -143,6 +147,21 @@ impl<'a> JobSlice<'a> {
         self.client.set_db(db);
         self.core.context.now.unix_ms = unix_ms;
         result
+    }
+
+    /// Gives a shard to a job without keys, if its messages or its reply must be logged.
+    #[cold]
+    fn enlist_shard_for_log(&mut self) -> Result<(), Halt> {
+        let keeps_reply = self.client.label().is_some_and(|it| it.is_logged(Logged::IfSmall));
+        if !(self.job.logs_messages || keeps_reply) {
+            return Ok(());
+        }
+        let store = &self.core.store;
+        let shard = match self.held {
+            Some([first, ..]) => Some(*first),
+            _ => (0..store.shards.count() as u16).find(|shard| store.is_available(*shard)),
+        };
+        self.enlist_shards(&[shard.unwrap_or_default()], false)
     }
 
     fn run_transaction(&mut self, transaction: &Transaction) -> Result<(), Halt> {
@@ -370,7 +389,10 @@ impl<'a> JobSlice<'a> {
         if shards.any(|held| held.notices.bytes() > SCRIPT_PUBLISHED_BYTES_MAX) {
             return Err(publication_limit_error());
         }
-        if !spec.has(WRITE) {
+        let is_logged_message =
+            matches!(spec.run, Run::Server(ServerCommand::Publish)) && self.core.logs_messages();
+        self.job.logs_messages |= is_logged_message;
+        if !(spec.has(WRITE) || is_logged_message) {
             return Ok(());
         }
         let rejection = match self.core.replication.leadership.has_lost_leadership() {

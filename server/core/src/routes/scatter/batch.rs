@@ -185,7 +185,10 @@ impl<'a> BatchPlan<'a> {
         args: Args<'a>,
     ) -> Option<()> {
         // After a failover, a follower rebuilds the reply to EXEC from what the parts have logged.
-        if is_publish(spec) && self.connection.replies.origin.binding.is_some() {
+        // Only a job logs messages together with its writes.
+        if is_publish(spec)
+            && (self.connection.replies.origin.binding.is_some() || context.has_seamless_failover())
+        {
             return None;
         }
         self.add(context, spec, args)

@@ -30,7 +30,7 @@ use engine::reply::{Protocol, Reply};
 use self::split::{Batch, Merge, ReplyCursors};
 use self::state::{Scatters, SentScatter};
 use crate::connection::Connection;
-use crate::connection::publication::Publication;
+use crate::connection::publication::{Publication, Slot, Source};
 use crate::connection::replies::Hold;
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
@@ -44,7 +44,6 @@ use crate::mesh::message::Message;
 use crate::mesh::routing::scatter::{PartReplies, Refusal};
 use crate::metrics::counters::Counter;
 use crate::metrics::measure::Timing;
-use crate::pubsub::Pubsub;
 
 /// Sends this turn's scatters. Writes accumulate while earlier writes wait for a round. Reads
 /// accumulate only briefly, since the earlier reads may be waiting for a disk.
@@ -109,7 +108,7 @@ pub(crate) fn on_scheduled(core: &mut Core, id: u64) {
         connection.replies.order.record_write(resumption.written_shard.as_slice());
         if resumption.is_early {
             connection.replies.scattered_unsized += batch.unsized_replies;
-            resume_client(&mut core.pubsub, &mut connection, &sent, batch);
+            resume_client(core, &mut connection, &sent, batch, resumption.last_number);
             core.reschedule_connection(connection);
         } else {
             core.clients.connections.put_back(connection);
@@ -129,10 +128,11 @@ fn count_commands(context: &mut Context, sent: &mut SentScatter) {
 
 /// Removes a batch from its client's input, holds its messages, and lets the next command run.
 fn resume_client(
-    pubsub: &mut Pubsub,
+    Core { context, pubsub, .. }: &mut Core,
     connection: &mut Connection,
     sent: &SentScatter,
     batch: &Batch,
+    last_number: u64,
 ) {
     if !matches!(connection.waiting, Waiting::Scatter { .. }) {
         return;
@@ -149,11 +149,18 @@ fn resume_client(
         connection.last_command =
             exec.map(|it| it.1).into_iter().chain(steps).next().map(|it| it.spec);
     }
-    for step in
-        sent.layout.steps[batch.steps.clone()].iter().filter(|it| it.merge == Merge::Publish)
-    {
+    let steps = &sent.layout.steps[batch.steps.clone()];
+    let Some(last) = steps.iter().rposition(|it| it.merge == Merge::Publish) else { return };
+    // The replies must not acknowledge a message before the log has it.
+    let last_slot = match connection.replies.segment_of(batch.ticket) {
+        Some(segment) if pubsub.is_sequenced(context) => Slot::Batch(batch.ticket, segment),
+        _ => Slot::None,
+    };
+    for (at, step) in steps.iter().enumerate().filter(|(_, it)| it.merge == Merge::Publish) {
         let args = sent.scatter.args.get(step.arg_range.0, step.arg_range.1);
-        pubsub.hold(connection, Publication::from_command(step.spec, args), true);
+        let source = Source::Command(last_number - (steps.len() - 1 - at) as u64);
+        let slot = if at == last { last_slot } else { Slot::None };
+        pubsub.hold(connection, Publication::from_command(step.spec, args), source, slot);
     }
 }
 
@@ -258,7 +265,15 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
             core.context.record_outcome(timing, step.spec, args, bytes, client);
         }
         let Some(mut connection) = connection else { continue };
-        connection.replies.answer(batch.ticket, Hold::Open, &out);
+        if !resumption.is_early {
+            resume_client(core, &mut connection, &sent, batch, resumption.last_number);
+        }
+        let is_held = connection.messages.holds_batch(batch.ticket);
+        connection.replies.answer(
+            batch.ticket,
+            if is_held { Hold::Message } else { Hold::Open },
+            &out,
+        );
         let replies = &mut connection.replies;
         if let Some(bytes) = out.len().checked_div(batch.unsized_replies) {
             (0..batch.unsized_replies).for_each(|_| replies.record_pipeline_answer(bytes));
@@ -266,8 +281,6 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
         if resumption.is_early {
             replies.scattered_unsized =
                 replies.scattered_unsized.saturating_sub(batch.unsized_replies);
-        } else {
-            resume_client(&mut core.pubsub, &mut connection, &sent, batch);
         }
         // The messages must find the subscribers that were just counted.
         core.pubsub.publish_due(&mut core.context, &core.store, &mut connection);

@@ -14,7 +14,7 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::place::{ClientState, Place};
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{BLOCKING, FAST, READONLY, SYSTEM};
+use engine::command::spec::flag::{BLOCKING, FAST, INDEX, READONLY, SYSTEM, WRITE};
 use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
 
@@ -45,6 +45,11 @@ impl Tunnels {
         if connection.replies.has_held() {
             return waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
         }
+        let is_logged = !is_repeatable(spec) && acts_through_log(spec);
+        if connection.tunnel.as_ref().is_some_and(|it| it.must_wait(is_logged, context.now.mono_ns))
+        {
+            return waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
+        }
         let kind = match spec.run {
             Run::Server(ServerCommand::Watch) => Kind::Watch,
             Run::Server(ServerCommand::Unwatch) => Kind::Unwatch,
@@ -59,18 +64,22 @@ impl Tunnels {
         }
         connection.watch_lost &= kind != Kind::Unwatch;
         let is_observer_change = UpstreamObserver::awaits_reply_to(spec);
+        let blocking = spec.has(BLOCKING) && !BlockingTimeout::is_left_out(spec, args);
+        let is_kept = is_observer_change || kind == Kind::Subscribe;
         let proxied = ProxiedCommand {
             kind,
             silent: connection.is_silent(),
             harmless: is_repeatable(spec),
-            is_logged: !is_repeatable(spec) && acts_through_log(spec),
+            is_logged,
+            is_unloggable: blocking || !has_logged_reply(spec),
+            sets_caching: spec.is(Property::SetsCaching),
             publishes: publishes(spec),
             reads: shows_data(spec),
             is_cheap: spec.has(FAST),
-            blocking: spec.has(BLOCKING),
+            blocking,
             patience: BlockingTimeout::of(spec, args).map(Box::new),
             protocol: connection.protocol,
-            after: Vec::from_iter(is_observer_change.then(|| OwnedArgs::copy_of(args))),
+            after: Vec::from_iter(is_kept.then(|| OwnedArgs::copy_of(args))),
             ..ProxiedCommand::default()
         };
         self.enqueue_for_leader(context, waiting, connection, proxied, |text| {
@@ -197,6 +206,17 @@ pub(crate) fn is_repeatable(spec: &CommandSpec) -> bool {
 /// Whether a command has no effect unless its log entry is committed.
 pub(crate) fn acts_through_log(spec: &CommandSpec) -> bool {
     spec.is_script() || matches!(spec.run, Run::Engine(_)) && !spec.has(SYSTEM)
+}
+
+/// Whether a follower can give the reply to a command that a surviving write has overtaken, unless
+/// the command blocks. Only operations on keys have their replies logged.
+pub(super) fn has_logged_reply(spec: &CommandSpec) -> bool {
+    use ServerCommand::{Eval, Publish, Unwatch, Watch};
+    match spec.run {
+        Run::Engine(_) => !spec.has(INDEX) && (spec.names_keys() || spec.has(WRITE)),
+        Run::Server(Eval | Publish | Unwatch | Watch) => true,
+        _ => spec.is(Property::SetsCaching),
+    }
 }
 
 pub(super) fn publishes(spec: &CommandSpec) -> bool {

@@ -38,7 +38,7 @@ use replication::link::LinkError;
 use replication::link::channel::Channel;
 
 use self::follower::{
-    acts_through_log, affects_tracking, execution_site, is_repeatable, publishes,
+    acts_through_log, affects_tracking, execution_site, has_logged_reply, is_repeatable, publishes,
     refuse_in_transaction, shows_data,
 };
 use self::redirect::redirect_to_leader;
@@ -273,6 +273,14 @@ impl Core {
         if connection.replies.has_held() {
             return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
         }
+        let specs = || transaction.specs.iter().copied();
+        // A transaction's messages take effect only with its commit.
+        let is_logged = specs().any(|it| !is_repeatable(it) && acts_through_log(it))
+            && specs().all(|it| is_repeatable(it) || acts_through_log(it) || publishes(it));
+        let now_ns = self.context.now.mono_ns;
+        if connection.tunnel.as_ref().is_some_and(|it| it.must_wait(is_logged, now_ns)) {
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
+        }
         let Some(transaction) = connection.transaction.take() else { return };
         let commands = transaction.commands();
         let is_change =
@@ -283,14 +291,12 @@ impl Core {
         let is_barrier = !positions.is_empty() || transaction.edits_system;
         let specs = || transaction.specs.iter().copied();
         let harmless = specs().all(is_repeatable);
-        // A transaction's messages are published only after its commit.
-        let is_logged = specs().any(|it| !is_repeatable(it) && acts_through_log(it))
-            && specs().all(|it| is_repeatable(it) || acts_through_log(it) || publishes(it));
         let proxied = ProxiedCommand {
             kind: Kind::Exec,
             silent: connection.is_silent(),
             harmless,
             is_logged,
+            is_unloggable: !(specs().all(has_logged_reply) && specs().any(CommandSpec::names_keys)),
             publishes: !harmless && specs().all(|it| is_repeatable(it) || publishes(it)),
             reads: specs().any(shows_data),
             is_cheap: specs().all(|spec| spec.has(FAST)),

@@ -1,5 +1,6 @@
 //! Reads what the leader sends through a tunnel: its hello, replies, pushes and control messages.
 
+use base::limits::OUTCOME_REPLY_BYTES_MAX;
 use base::machine::io::Output;
 use faults::Fault;
 use replication::link::hello::HELLO_BYTES;
@@ -10,15 +11,13 @@ use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::tunnel::scanner::ScanResult;
 use crate::connection::tunnel::words::{
-    ARRIVED_LETTER, CLOSE_LETTER, GO_ON_LETTER, MOVED_LETTER, PUSH_LETTER, RESOLVED_LETTER,
-    SUBSCRIBED_LETTER, TARGETED_LETTER, UNSUBSCRIBED_LETTER,
+    ARRIVED_LETTER, CHANGE_LETTER, CLOSE_LETTER, GO_ON_LETTER, LOGGED_LETTER, MOVED_LETTER,
+    PROGRESS_LETTER, PUSH_LETTER, RESOLVED_LETTER, SUBSCRIBED_LETTER, TARGETED_LETTER,
+    UNLOGGED_LETTER, UNSUBSCRIBED_LETTER,
 };
 use crate::connection::tunnel::{Tunnel, Upstream};
 use crate::context::Context;
 use crate::replica::Replication;
-
-/// An incomplete reply is passed to the client beyond this size. Its command cannot be resent then.
-const HELD_REPLY_BYTES_MAX: usize = 64 << 10;
 
 impl Tunnels {
     pub(crate) fn read_upstream(
@@ -85,10 +84,12 @@ impl Tunnels {
         let (chunk, rest) = bytes.split_at(used);
         *bytes = rest;
         let (out, _) = connection.replies.begin();
+        if let ScanResult::Part | ScanResult::Reply { .. } = item {
+            tunnel.reply_rate.reply_bytes += chunk.len();
+        }
         match item {
-            ScanResult::Part
-                if tunnel.partial_value.len() + chunk.len() <= HELD_REPLY_BYTES_MAX =>
-            {
+            // Once a part of a reply has reached the client, its command cannot be sent again.
+            ScanResult::Part if tunnel.reply_rate.reply_bytes <= OUTCOME_REPLY_BYTES_MAX => {
                 tunnel.partial_value.extend_from_slice(chunk)
             }
             ScanResult::Part | ScanResult::Reply { .. } if !pass_on_reply(tunnel, chunk, out) => {
@@ -100,6 +101,7 @@ impl Tunnels {
                 let has_read_ahead = connection.reads_replica && tunnel.queue.shows_data()
                     || tunnel.queue.acknowledges_write() && !Fault::OwnWriteForgotten.is_injected();
                 tunnel.reset_backoff();
+                tunnel.reply_rate.on_reply_end(context.now.mono_ns);
                 tunnel.session_changes.extend(tunnel.queue.on_reply_end(array, out));
                 connection.replies.order.has_read_ahead |= has_read_ahead;
             }
@@ -108,11 +110,13 @@ impl Tunnels {
             }
             ScanResult::Push if tunnel.inner_letter.is_some() => tunnel.finish_inner_value(chunk),
             ScanResult::Push => {
-                out.append(&mut std::mem::take(&mut tunnel.partial_value));
-                out.extend_from_slice(chunk);
-                if !connection.subscribed_upstream {
+                let held = tunnel.subscriber.on_push();
+                if held.is_none() && !connection.subscribed_upstream {
                     tunnel.queue.note_push();
                 }
+                let out = held.unwrap_or(out);
+                out.append(&mut std::mem::take(&mut tunnel.partial_value));
+                out.extend_from_slice(chunk);
             }
             ScanResult::Inner(None) => {}
             ScanResult::Inner(letter) => {
@@ -132,18 +136,31 @@ impl Tunnels {
         letter: Option<u8>,
     ) -> bool {
         let Some(tunnel) = &mut connection.tunnel else { return false };
+        let (subscriber, position) = (&mut tunnel.subscriber, tunnel.scanner.position());
         match letter {
             Some(PUSH_LETTER) => {}
+            Some(LOGGED_LETTER) => subscriber.next_position = Some(position),
+            Some(PROGRESS_LETTER) => subscriber.subscriptions.on_progress(Some(position)),
+            Some(UNLOGGED_LETTER) => subscriber.subscriptions.on_progress(None),
+            Some(CHANGE_LETTER) => subscriber.begin_change(position),
             Some(RESOLVED_LETTER | MOVED_LETTER) => tunnel.inner_letter = letter,
             Some(TARGETED_LETTER) => tunnel.observer.is_target = true,
             Some(SUBSCRIBED_LETTER | UNSUBSCRIBED_LETTER) if tunnel.queue.is_asked() => {
+                let (out, _) = connection.replies.begin();
+                let since = subscriber.end_change(out);
+                for command in tunnel.queue.on_reply_end(false, out) {
+                    subscriber.apply(command.as_args(), since);
+                }
                 tunnel.reset_backoff();
-                tunnel.queue.on_reply_end(false, connection.replies.begin().0);
                 connection.subscribed_upstream = letter == Some(SUBSCRIBED_LETTER);
             }
-            Some(ARRIVED_LETTER) => tunnel.resubscription = Vec::new(),
+            Some(ARRIVED_LETTER) => {
+                subscriber.absent_since_ns = None;
+                tunnel.resubscription = Vec::new();
+                tunnel.reset_backoff();
+            }
             Some(GO_ON_LETTER) => {
-                tunnel.resubscription.append(&mut tunnel.incoming_subscriptions);
+                tunnel.follow_hand_over();
                 self.disconnect_upstream(context, waiting, connection, true);
                 return false;
             }

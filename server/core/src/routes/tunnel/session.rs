@@ -15,13 +15,15 @@ use engine::reply::Protocol;
 use faults::Fault;
 use replication::ids::Term;
 
+use super::state::Tunnels;
 use crate::connection::session::{SessionChange, SessionFlag};
-use crate::connection::tunnel::outcome::Origin;
+use crate::connection::tunnel::outcome::{Origin, sender_of};
 use crate::connection::tunnel::words::{
     CLIENT, END, GO_ON, KEEP, MODE, ORIGIN, SAY, SESSION, write_command,
 };
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
+use crate::core::Core;
 
 /// Encodes the client's ID, addresses and age, sent once per connection to the leader.
 pub(crate) fn write_client(out: &mut Vec<u8>, connection: &Connection, now: Now) {
@@ -80,10 +82,16 @@ pub(crate) fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
 }
 
 /// Executes an internal command.
-pub(crate) fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
+pub(crate) fn obey(
+    Core { context, tunnels, .. }: &Core,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
     connection.uncount_internal_command();
     let result = match (args.at(0), args.len()) {
-        (ORIGIN, 3) if connection.is_tunnelled() => set_origin(context, connection, args),
+        (ORIGIN, 3 | 4) if connection.is_tunnelled() => {
+            set_origin(context, tunnels, connection, args)
+        }
         (KEEP, 2) if connection.is_tunnelled() => {
             connection.replies.origin.keeps_replies = args.at(1) == b"1";
             Some(())
@@ -120,12 +128,22 @@ pub(crate) fn obey(context: &Context, connection: &mut Connection, args: Args<'_
     }
 }
 
-/// A follower that knows another term is asked to try again. None of its commands is running.
-fn set_origin(context: &Context, connection: &mut Connection, args: Args<'_>) -> Option<()> {
-    let number = |index| parse_i64(args.at(index)).and_then(|it| u64::try_from(it).ok());
+/// A follower is asked to try again if it knows another term, or may have given this tunnel up
+/// since. None of its commands is running.
+fn set_origin(
+    context: &Context,
+    tunnels: &Tunnels,
+    connection: &mut Connection,
+    args: Args<'_>,
+) -> Option<()> {
+    let number = |index| parse_i64(args.get(index)?).and_then(|it| u64::try_from(it).ok());
     let (first_id, term) = (number(1)?, Term(number(2)?));
     connection.replies.origin = Origin { binding: Some((first_id, term)), ..Origin::default() };
-    if term != context.first_shard_term {
+    connection.messages.deferred_number = 0;
+    let is_fenced = tunnels.fenced.get(&connection.speaker?).is_some_and(|(sender, fenced_ns)| {
+        *sender == sender_of(first_id) && number(3).is_some_and(|began_ns| began_ns <= *fenced_ns)
+    });
+    if term != context.first_shard_term || is_fenced && !Fault::FencedTunnelAccepted.is_injected() {
         connection.farewell = Some(GO_ON);
         connection.closing = true;
     }

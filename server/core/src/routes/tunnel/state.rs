@@ -34,19 +34,35 @@ pub(crate) struct Tunnels {
     pub(crate) client_by_tag: BTreeMap<u32, ConnId>,
     pub(crate) last_serial: u32,
     pub(crate) fence: Fence,
+    /// At a leader, for each follower: the sender in its ids, and the time at which the newest of
+    /// its lost tunnels began. An older numbering that arrives later may be one of those.
+    pub(crate) fenced: BTreeMap<NodeId, (u64, u64)>,
 }
 
-/// The progress towards settling the terms of former leaders: see `fence`.
+/// The progress towards settling lost tunnels: see `fence`.
 #[derive(Default)]
 pub(crate) struct Fence {
     /// The outcomes of all terms before this one are known.
     pub settled_term: Option<Term>,
     /// The point that this core has yet to apply.
     pub awaited: Option<(Term, Option<ReadPoint>)>,
-    /// At the coordinator, from here on. The id of this term's query, and when it is repeated.
+    /// At the coordinator, from here on. The first query whose answer counts, and when to ask again.
     pub query: Option<(u64, u64)>,
+    /// The number of the last query, and that of the one whose point the cores are applying.
+    pub query_count: u64,
+    pub answered_query: u64,
     pub pending_cores: usize,
     pub shard_count: usize,
+    /// The tunnels that await a fence, by their first ids.
+    pub lost: BTreeMap<u64, LostTunnel>,
+}
+
+pub(crate) struct LostTunnel {
+    pub began_ns: u64,
+    /// This query and all later ones name it.
+    pub first_query: u64,
+    /// Its client has given up by then.
+    pub expires_ns: u64,
 }
 
 /// Attempts to connect are numbered from here on, apart from those of links.

@@ -27,6 +27,8 @@ use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
+use crate::failover::doubt::doubt_ns_max;
+use crate::failover::subscribers::count_disconnect;
 use crate::mesh::lead::SilentLeader;
 use crate::pubsub::pushes::write_invalidation;
 use crate::replica::Replication;
@@ -44,6 +46,10 @@ impl Tunnels {
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
     ) {
+        // A deposed leader's client has a tunnel already if it listens.
+        if connection.replies.kept.is_frozen {
+            return;
+        }
         let silent = replication.leadership.silent_leader;
         let leader = match replication.leadership.serving() {
             Serving::AsReplica(leader) => leader,
@@ -146,6 +152,13 @@ impl Tunnels {
         if now_ns >= *since_ns + TUNNEL_PRIMARY_NS_MAX && context.is_node_busy(leader) {
             *since_ns = now_ns;
         }
+        // A subscriber waits for a leader as long as a write in doubt does.
+        let absence_ends_ns = (!tunnel.resubscription.is_empty())
+            .then(|| tunnel.subscriber.absence_ends_ns(now_ns, doubt_ns_max(context, true)))
+            .flatten();
+        if let Some(ends_ns) = absence_ends_ns.filter(|_| tunnel.queue.is_empty()) {
+            return self.wake_by(ends_ns);
+        }
         if now_ns < *since_ns + TUNNEL_PRIMARY_NS_MAX && !has_expired {
             return self.wake_by(*since_ns + TUNNEL_PRIMARY_NS_MAX);
         }
@@ -155,7 +168,10 @@ impl Tunnels {
         let Some(tunnel) = &mut connection.tunnel else { return };
         tunnel.waits_since_ns = None;
         tunnel.expired_bytes_in = Some(connection.bytes_in);
-        tunnel.resubscription = Vec::new();
+        if absence_ends_ns.is_none() {
+            tunnel.resubscription = Vec::new();
+            tunnel.subscriber.subscriptions.cursor = None;
+        }
         let misses_invalidations = tunnel.observer.is_broadcast();
         fail_proxied_commands(context, connection, NO_LEADER_ERROR);
         if misses_invalidations {
@@ -190,9 +206,9 @@ impl Tunnels {
             false => TUNNEL_FAREWELL_NS_MAX,
         };
         let mut deadline_ns = *tunnel.stale_leader_since_ns.get_or_insert(now_ns) + wait_ns;
-        // A leader that was replaced for its silence has probably vanished. Only clients that wait
-        // anyway give it time to return, since it may yet keep them connected.
-        let is_waiting = connection.subscribed_upstream || tunnel.queue.is_blocked();
+        // A leader that was replaced for its silence has probably vanished. Only subscribers that
+        // would be disconnected give it time to return, since it may yet keep them connected.
+        let is_waiting = connection.subscribed_upstream && !tunnel.subscriber.can_resume();
         if let Some(silent) = silent.filter(|it| Some(it.node) == tunnel.node() && !is_waiting) {
             deadline_ns =
                 deadline_ns.min(silent.last_heard_ns + context.config.election_timeout_ns());
@@ -238,7 +254,14 @@ impl Tunnels {
         tunnel.write_resumption(&mut replay);
         let has_work = tunnel.has_work() || !replay.is_empty();
         connection.replies.allows_backlog = !tunnel.resubscription.is_empty();
-        replay.append(&mut tunnel.queue.unroll());
+        // As ordinary input, the commands outlast a deposition of this node too (ADR 113).
+        let is_plain = replay.is_empty()
+            && connection.transaction.is_none()
+            && connection.reply_mode == ReplyMode::On
+            && connection.replays.is_empty();
+        let plain = tunnel.queue.as_plain_input().filter(|_| is_plain);
+        let (is_plain, count) = (plain.is_some(), tunnel.queue.len());
+        replay.append(&mut plain.unwrap_or_else(|| tunnel.queue.unroll()));
         connection.subscribed_upstream = false;
         let next = match std::mem::take(&mut connection.waiting) {
             Waiting::Tunnel { command, .. } => command,
@@ -248,19 +271,23 @@ impl Tunnels {
             }
         };
         if has_work || next.is_some() {
-            connection.replays.push(match Fault::WaitingQueued.is_injected() {
-                true => None,
-                false => connection.transaction.take(),
-            });
-            let mode = match connection.reply_mode {
-                ReplyMode::Skipping if next.is_some() => ReplyMode::SkipNext,
-                mode => mode,
-            };
-            write_end(&mut replay, mode);
+            if is_plain {
+                connection.replies.check.adjust(-(count as i64));
+            } else {
+                connection.replays.push(match Fault::WaitingQueued.is_injected() {
+                    true => None,
+                    false => connection.transaction.take(),
+                });
+                let mode = match connection.reply_mode {
+                    ReplyMode::Skipping if next.is_some() => ReplyMode::SkipNext,
+                    mode => mode,
+                };
+                write_end(&mut replay, mode);
+            }
             if let Some(command) = next {
                 write_command(&mut replay, command.as_args().iter_from(0));
-                // After the end of the only replay, it arrives for a second time.
-                connection.replies.check.adjust(-i64::from(connection.replays.len() == 1));
+                // Unless it is part of an outer replay, it arrives for a second time.
+                connection.replies.check.adjust(-i64::from(connection.replays.len() <= 1));
             }
             connection.reply_mode = ReplyMode::On;
             replay.extend_from_slice(connection.query.as_slice());
@@ -269,6 +296,8 @@ impl Tunnels {
             connection.needs_bytes = false;
         }
         self.end_tunnel(context, connection);
+        connection.replies.kept.stop();
+        connection.keep_for_deposition(&[], context.now.mono_ns);
     }
 
     /// Disconnects the client after its buffered replies are sent.
@@ -325,13 +354,13 @@ impl Tunnels {
         let had_replies = tunnel.node().is_some() || tunnel.in_doubt_since_ns().is_some();
         tunnel.reset_upstream();
         self.end_ledger(tunnel);
+        if connection.subscribed_upstream && tunnel.resubscription.is_empty() {
+            tunnel.resubscription = tunnel.subscriber.encode_resumption(0).unwrap_or_default();
+        }
         let has_lost_subscriptions =
             connection.subscribed_upstream && tunnel.resubscription.is_empty();
         if has_lost_subscriptions || tunnel.observer.is_bound() {
-            tracing::info!(
-                client = %connection.peer,
-                "subscriber disconnected: the leader changed"
-            );
+            count_disconnect(context, connection);
             return self.close_after_replies(context, waiting, connection);
         }
         let Some(tunnel) = &mut connection.tunnel else { return };

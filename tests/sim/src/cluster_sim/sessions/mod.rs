@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 
 use base::machine::io::ConnId;
 
-use self::messages::{Publisher, Subscriber};
+use self::messages::{Deliveries, Publisher, Subscriber};
 use self::reference::{Frame, Reference, take_frames};
 use super::client::Client;
 use super::plan::Trouble;
@@ -37,6 +37,7 @@ const CONNECTIONS_MAX: u64 = 25;
 #[derive(Default)]
 pub(super) struct Sessions {
     reference: Option<Reference>,
+    deliveries: Deliveries,
 }
 
 /// What a client of this module, or of `shared_clients`, does.

@@ -155,7 +155,8 @@ fn follower_keeps_a_subscriber_while_the_new_leader_waits_for_it() {
 
 /// The tunnel breaks after its PUBLISH has run, and the subscriber then moves with a hand-over.
 fn publication_is_in_doubt_at_a_hand_over(seed: u64) -> Result<(), String> {
-    let mut world = cluster(seed)?;
+    let plan = Plan { shards: 4, cores: 2, is_old: seed % 4 < 2, ..quiet_plan(seed) };
+    let mut world = World::with_leader(plan)?;
     let first = leader(&world);
     let [subscriber, publisher] =
         [first, others(first)[seed as usize % 2]].map(|at| world.open_client(at));

@@ -130,7 +130,8 @@ impl Queue {
                 return Finding { has_changed: true, reply: Some(b"+OK\r\n".into()) };
             }
             // A read may have deleted an expired key.
-            Finding { has_changed: found.has_changed && item.is_logged, ..found }
+            let publishes = item.publishes && !Fault::LoggedMessageRepeated.is_injected();
+            Finding { has_changed: found.has_changed && (item.is_logged || publishes), ..found }
         };
         let mut findings = Vec::from_iter(self.in_flight().filter(|it| it.bytes > 0).map(find));
         findings.truncate(findings.iter().rposition(|it| it.has_changed).map_or(0, |at| at + 1));
@@ -146,15 +147,24 @@ impl Queue {
         settlement
     }
 
-    /// The replies of the first commands in flight, up to one that cannot be answered. A PUBLISH
-    /// without a logged reply has `None`. It is sent again, and the later replies wait for it.
+    /// The replies of the first commands in flight, up to one that cannot be answered. A command
+    /// that has `None` is sent again, and the later replies wait for it. That is a PUBLISH whose
+    /// message is lost, or a command that only messages have overtaken.
     fn replies_of(
         &self,
         findings: Vec<Finding>,
         settlement: &mut Settlement,
     ) -> Vec<Option<Vec<u8>>> {
         let (mut replies, mut is_deferred) = (Vec::new(), false);
-        for (item, finding) in self.in_flight().filter(|it| it.bytes > 0).zip(findings) {
+        let items = || self.in_flight().filter(|it| it.bytes > 0);
+        let is_write = items().zip(&findings).map(|(item, it)| item.is_logged && it.has_changed);
+        let overtaken_count = Vec::from_iter(is_write).iter().rposition(|it| *it).unwrap_or(0);
+        for (position, (item, finding)) in items().zip(findings).enumerate() {
+            if position >= overtaken_count && !finding.has_changed {
+                is_deferred = true;
+                replies.push(None);
+                continue;
+            }
             // These change the session only if the leader's reply passes through the queue.
             let changes_session = item.kind == Kind::Watch || !item.after.is_empty();
             settlement.failure = match finding.reply {
@@ -169,6 +179,7 @@ impl Queue {
             let reply = finding.reply.or_else(|| match item.kind {
                 _ if item.publishes && !item.reads => None,
                 Kind::Watch | Kind::Unwatch => Some(b"+OK\r\n".into()),
+                _ if item.sets_caching => Some(b"+OK\r\n".into()),
                 _ => {
                     settlement.overtaken_count += u64::from(item.local_reply.is_none());
                     Some(item.error(OVERTAKEN))

@@ -16,6 +16,7 @@ use crate::admin::permissions::{CheckSite, check_permissions, is_granted};
 use crate::admin::session::write_time;
 use crate::connection::Connection;
 use crate::connection::session::SessionChange;
+use crate::connection::tunnel::outcome::Label;
 use crate::context::Context;
 use crate::context::counting::LoggedClient;
 use crate::core::Core;
@@ -84,6 +85,14 @@ impl JobClient<'_> {
         match self {
             JobClient::Local(connection) => Some(connection),
             JobClient::Remote { .. } => None,
+        }
+    }
+
+    /// The label of the job's command, if a follower has forwarded it.
+    pub(crate) fn label(&self) -> Option<Label> {
+        match self {
+            JobClient::Local(connection) => connection.replies.origin.label(0),
+            JobClient::Remote { head, .. } => Label::of_ticket(head.ticket),
         }
     }
 
