@@ -8,6 +8,7 @@ use base::acl::user::User;
 use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
 
+use crate::admin::presented_role::PresentedRole;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::listener::Tracking;
@@ -27,7 +28,7 @@ pub enum ReplyKind {
         sections: Vec<String>,
         /// The keys of this core alone are counted.
         is_at_core_port: bool,
-        is_replica: bool,
+        role: PresentedRole,
     },
     ClientList,
     AclLog,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use harness::cases::converse;
 use harness::cluster::run_when_led;
-use harness::{Client, Cluster};
+use harness::{Client, Cluster, Value};
 
 fn evalsha(number: usize) -> String {
     format!("EVALSHA {} 0", lua::sha_of(format!("return({number})").as_bytes()).escape_ascii())
@@ -91,5 +91,35 @@ fn follower_that_is_not_read_only_calls_itself_a_master() -> anyhow::Result<()> 
     ] {
         assert!(cluster.ask_at(follower, command)?.flat().contains(part), "{command}");
     }
+    Ok(())
+}
+
+/// Each library's name, its command, and its way of reading the reply are those of its source.
+#[test]
+fn follower_shows_each_library_a_role_that_it_can_use() -> anyhow::Result<()> {
+    let cluster = Cluster::start_steady(3)?;
+    let follower = (cluster.leader()? + 1) % 3;
+    let info = |library: &str, section: &str| {
+        let mut client = Client::connect(cluster.addresses()[follower]).unwrap();
+        client.send(&["CLIENT", "SETINFO", "LIB-NAME", library]).unwrap();
+        assert_eq!(client.read().unwrap(), Value::ok());
+        client.run(&format!("INFO {section}")).unwrap().flat()
+    };
+    let has_master_line = |text: String| text.lines().any(|line| line == "role:master");
+    let masters = || {
+        [
+            ("StackExchange.Redis", has_master_line(info("SE.Redis-suffix", "replication"))),
+            ("Redisson", has_master_line(info("", "REPLICATION"))),
+            ("GLIDE", info("GlidePy", "REPLICATION").contains("role:master")),
+            ("unnamed GLIDE", info("", "REPLICATION").contains("role:master")),
+            ("others", has_master_line(info("", "replication"))),
+        ]
+        .into_iter()
+        .filter_map(|(library, sees_master)| sees_master.then_some(library))
+        .collect::<Vec<_>>()
+    };
+    assert_eq!(masters(), ["StackExchange.Redis"]);
+    assert_eq!(cluster.ask_at(follower, "CONFIG SET replica-read-only no")?, Value::ok());
+    assert_eq!(masters(), ["StackExchange.Redis", "GLIDE", "unnamed GLIDE", "others"]);
     Ok(())
 }

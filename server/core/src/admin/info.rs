@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use engine::args::Args;
 
+use super::presented_role::PresentedRole;
 use super::replication::info_replication;
 use super::save::info_checkpoints;
 use crate::connection::Connection;
@@ -71,27 +72,14 @@ pub(crate) fn info(
     args: Args<'_>,
 ) {
     let is_at_core_port = connection.is_at_core_port();
-    let is_replica = replication.appears_as_replica(context, connection);
+    let role = match replication.appears_as_replica(context, connection) {
+        true => PresentedRole::Replica,
+        false => PresentedRole::of(&context.config.discovery, &connection.library_name, args),
+    };
     fan_outs.ask(
         CoreRequest::Snapshot,
-        ReplyKind::Info { sections: requested_sections(args), is_at_core_port, is_replica },
+        ReplyKind::Info { sections: requested_sections(args), is_at_core_port, role },
     );
-}
-
-/// Rewrites the role in a client's INFO text: a replica port shows as a replica, and with
-/// `replica-read-only no` a follower shows as a master. Metrics keep the true role.
-pub(crate) fn with_presented_role(context: &Context, is_replica: bool, text: String) -> String {
-    if is_replica {
-        return text.replace(
-            "\nrole:master",
-            "\nrole:slave\r\nmaster_link_status:up\r\nslave_read_only:1",
-        );
-    }
-    if !context.config.discovery.follower_acts_as_master() {
-        return text;
-    }
-    text.replace("\nrole:slave", "\nrole:master")
-        .replace("\nslave_read_only:1", "\nslave_read_only:0")
 }
 
 pub(crate) fn requested_sections(args: Args<'_>) -> Vec<String> {

@@ -15,7 +15,7 @@ use crate::admin::client::list_clients;
 use crate::admin::debug::apply_debug_setting;
 use crate::admin::encryption::{handle_key_change, handle_key_status};
 use crate::admin::hotkeys::write_hotkeys;
-use crate::admin::info::{info_text, metrics_sections, with_presented_role};
+use crate::admin::info::{info_text, metrics_sections};
 use crate::admin::latency::{write_histograms, write_latency_events};
 use crate::admin::memory_command::write_memory;
 use crate::admin::node_token::handle_token_request;
@@ -369,7 +369,7 @@ impl Core {
             ReplyKind::KillOne => reply.error("ERR No such client"),
             ReplyKind::Redirect { .. } => reply.error(NO_TARGET),
             ReplyKind::ClientList => write_client_lines(reply, responses),
-            ReplyKind::Info { sections, is_at_core_port, is_replica } => {
+            ReplyKind::Info { sections, is_at_core_port, role } => {
                 let mut sum = sum_snapshots(responses);
                 // A per-core port reports only this core's keys. Its response is the first.
                 if let (true, Some(CoreResponse::Snapshot(local))) =
@@ -379,7 +379,7 @@ impl Core {
                 }
                 let local = *is_at_core_port;
                 let text = info_text(context, store, replication, pubsub, &sum, sections, local);
-                reply.verbatim(&with_presented_role(context, *is_replica, text));
+                reply.verbatim(&role.rewrite(text));
             }
             ReplyKind::Hotkeys { reader } => write_hotkeys(context, reply, responses, reader),
             ReplyKind::CancelSave if count > 0 => reply.simple("Background saving cancelled"),
