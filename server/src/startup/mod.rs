@@ -1,6 +1,6 @@
 //! Server startup, from flags to running cores: settings, data directory, recovery, threads.
 //!
-//! - [`reception`], `startup_auth`: answer and authenticate clients until the server is ready.
+//! - [`reception`], `early_replies`, `startup_auth`: answer clients until the server is ready.
 //! - [`joining`] (`--join`), [`founding`] (`--nodes`): find or form a cluster. [`join_requests`] is
 //!   their protocol, over outgoing (`call`) and incoming ([`peer_sessions`]) connections.
 //! - [`space`]: checks disk space. [`starts`]: assigns shards and logs to the cores.
@@ -15,6 +15,7 @@
 mod access;
 mod banner;
 mod call;
+mod early_replies;
 mod encryption;
 pub mod founding;
 pub(crate) mod join_requests;

@@ -22,6 +22,7 @@ use runtime::tls::{Acceptor, NodeTls, Rules, Session};
 use server_core::admin::hello::{HELLO_UNAUTHENTICATED, Hello};
 use server_core::connection::ReplyMode;
 
+use super::early_replies::EarlyClient;
 use super::startup_auth::StartupAuth;
 
 /// Maximum concurrent sessions. One more evicts the session that has been idle longest.
@@ -54,6 +55,8 @@ pub(crate) struct PeerSession {
     /// The user that a client acts as.
     user: Option<Arc<User>>,
     reply_mode: ReplyMode,
+    client: EarlyClient,
+    unsent_reply: Vec<u8>,
     /// The greetings exchanged on the peer port before authentication.
     pub exchange: Option<Box<Exchange>>,
 }
@@ -149,6 +152,8 @@ impl PeerSessions {
             received,
             user,
             reply_mode: ReplyMode::On,
+            client: EarlyClient::default(),
+            unsent_reply: Vec::new(),
             exchange,
         });
         Ok(())
@@ -227,13 +232,15 @@ impl PeerSession {
     pub(crate) fn obey(
         &mut self,
         startup_auth: &StartupAuth,
-        mut reply: impl FnMut(&[&[u8]]) -> String,
+        mut reply: impl FnMut(&mut EarlyClient, &[&[u8]]) -> Vec<u8>,
     ) -> Result<bool> {
         if self.received.starts_with(&HELLO_BEGIN) {
             return self.say(format!("-ERR {TLS_AT_PLAIN_PORT}\r\n").as_bytes()).map(|()| false);
         }
         self.user = self.user.take().or_else(|| startup_auth.anonymous());
-        while let Some(args) = self.next_command()? {
+        while self.send_due_reply()?
+            && let Some(args) = self.next_command()?
+        {
             if is_http_request(&args[0]) {
                 return Ok(false);
             }
@@ -246,10 +253,11 @@ impl PeerSession {
             let reply = match &args[..] {
                 [first] if first.eq_ignore_ascii_case(b"reset") => {
                     self.user = startup_auth.anonymous();
+                    self.client = EarlyClient::default();
                     if self.reply_mode == ReplyMode::Off {
                         self.reply_mode = ReplyMode::On;
                     }
-                    "+RESET".into()
+                    "+RESET\r\n".into()
                 }
                 [first, ..] if first.eq_ignore_ascii_case(b"quit") => {
                     self.say(b"+OK\r\n")?;
@@ -257,8 +265,8 @@ impl PeerSession {
                 }
                 [first, ..] if first.eq_ignore_ascii_case(b"hello") => {
                     match self.authenticate_hello(startup_auth, &args) {
-                        Ok(()) => reply(&args),
-                        Err(why) => format!("-{why}"),
+                        Ok(()) => reply(&mut self.client, &args),
+                        Err(why) => format!("-{why}\r\n").into(),
                     }
                 }
                 [first, rest @ .., password]
@@ -267,9 +275,9 @@ impl PeerSession {
                     match startup_auth.log_in(rest.first().copied(), password) {
                         Ok(user) => {
                             self.user = Some(user);
-                            "+OK".into()
+                            "+OK\r\n".into()
                         }
-                        Err(why) => format!("-{why}"),
+                        Err(why) => format!("-{why}\r\n").into(),
                     }
                 }
                 args => {
@@ -278,17 +286,26 @@ impl PeerSession {
                         self.stream.peer_addr()?.ip(),
                         args,
                     ) {
-                        Some(why) => format!("-{why}"),
-                        None if self.apply_client_reply(args) => "+OK".into(),
-                        None => reply(args),
+                        Some(why) => format!("-{why}\r\n").into(),
+                        None if self.apply_client_reply(args) => "+OK\r\n".into(),
+                        None => reply(&mut self.client, args),
                     }
                 }
             };
             if self.reply_mode == ReplyMode::On {
-                self.say(format!("{reply}\r\n").as_bytes())?;
+                self.unsent_reply = reply;
             }
         }
         Ok(true)
+    }
+
+    /// Returns false while the last command's reply is delayed.
+    fn send_due_reply(&mut self) -> Result<bool> {
+        if self.client.reply_due_at.is_some_and(|due_at| Instant::now() < due_at) {
+            return Ok(false);
+        }
+        let reply = std::mem::take(&mut self.unsent_reply);
+        self.say(&reply).map(|()| true)
     }
 
     /// Returns whether the command is CLIENT REPLY. Refusing that would shift the client's replies.
@@ -367,7 +384,7 @@ mod tests {
                         GET 5,";
         client.write_all(commands.replace(',', "\r\n").as_bytes()).unwrap();
         let auth = StartupAuth::new(&Config::default());
-        let reply = |args: &[&[u8]]| format!("-{}", args[1].escape_ascii());
+        let reply = |_: &mut EarlyClient, args: &[&[u8]]| [b"-", args[1], b"\r\n"].concat();
         sessions.hear(|session| session.obey(&auth, reply)).unwrap();
         drop(sessions);
         assert_eq!(std::io::read_to_string(client).unwrap(), "-2\r\n+OK\r\n+RESET\r\n-5\r\n");

@@ -11,12 +11,11 @@ use base::config::Config;
 use base::directory::identity::Identity;
 use base::refusal::RefusalKind;
 use runtime::error::RuntimeError;
-use runtime::signals;
 use runtime::socket::{Listening, listen_early};
 use runtime::tls::Acceptor;
-use server_core::admin::hello::{Hello, hello_early};
 use storage::progress;
 
+use super::early_replies::{EarlyClient, EarlyServer};
 use super::join_requests::LOOK_PERIOD;
 use super::peer_sessions::{PeerSession, PeerSessions};
 use super::startup_auth::StartupAuth;
@@ -26,10 +25,7 @@ pub(super) const AWAITS_CLUSTER: &str = RefusalKind::AwaitsCluster.text();
 pub(crate) struct Reception {
     peer_sessions: PeerSessions,
     startup_auth: StartupAuth,
-    /// The reported role. A cluster node cannot be the leader before it is ready.
-    role: &'static str,
-    mode: &'static str,
-    version: String,
+    server: EarlyServer,
 }
 
 impl Reception {
@@ -44,14 +40,10 @@ impl Reception {
         let is_node = config.cluster.is_some()
             || config.join.is_some()
             || Identity::load(&config.dir).is_ok_and(|identity| identity.is_member());
-        let role =
-            if is_node && !config.discovery.follower_acts_as_master() { "slave" } else { "master" };
         Ok(Reception {
             peer_sessions: PeerSessions::over(listeners).with_tls(config.tls.port, tls),
             startup_auth: StartupAuth::new(config),
-            role,
-            mode: config.discovery.mode(),
-            version: config.discovery.version_text(),
+            server: EarlyServer { discovery: config.discovery.clone(), is_node },
         })
     }
 
@@ -68,12 +60,10 @@ impl Reception {
         mut handle: impl FnMut(&[&[u8]]) -> Option<String>,
     ) -> Result<()> {
         let startup_auth = &self.startup_auth;
-        let role = self.role;
-        let mode = self.mode;
-        let reply = |args: &[&[u8]]| {
-            handle(args).unwrap_or_else(|| loading_reply(args, why, role, mode, &self.version))
+        let mut reply = |client: &mut EarlyClient, args: &[&[u8]]| match handle(args) {
+            Some(line) => format!("{line}\r\n").into(),
+            None => self.server.reply(client, args, why),
         };
-        let mut reply = reply;
         self.peer_sessions.hear(|session: &mut PeerSession| session.obey(startup_auth, &mut reply))
     }
 
@@ -125,64 +115,5 @@ impl ReceptionThread {
 impl Drop for ReceptionThread {
     fn drop(&mut self) {
         self.stop();
-    }
-}
-
-/// Replies like a Redis server that is loading, so that clients retry. Connection settings are
-/// acknowledged but not stored, since the connection will be closed.
-fn loading_reply(args: &[&[u8]], why: &str, role: &str, mode: &str, version: &str) -> String {
-    let is = |index: usize, name: &str| {
-        args.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
-    };
-    if is(0, "info") {
-        return info(why, role, mode, version);
-    }
-    if is(0, "hello") {
-        let protocol = Hello::parse(args).ok().and_then(|hello| hello.protocol);
-        let role = if role == "slave" { "replica" } else { role };
-        return hello_early(protocol.unwrap_or_default(), role, mode, version);
-    }
-    if is(0, "shutdown") {
-        // The signal thread ends the process, which closes this connection.
-        signals::ask_for_end();
-    }
-    // Only with these options can a client cache values that it has not read here.
-    let tracks_others = (3..args.len()).any(|index| is(index, "bcast") || is(index, "redirect"));
-    let is_setting = ["setname", "setinfo", "no-evict", "no-touch"].iter().any(|name| is(1, name))
-        || is(1, "tracking") && !tracks_others;
-    if is(0, "select") || is(0, "client") && is_setting {
-        return "+OK".into();
-    }
-    format!("-LOADING {why}")
-}
-
-fn info(why: &str, role: &str, mode: &str, version: &str) -> String {
-    let text = format!(
-        "# Server\r\nredis_version:{version}\r\nquoring_version:{}\r\n\
-         redis_mode:{mode}\r\nprocess_id:{}\r\nquoring_ready:0\r\nquoring_waits_for:{why}\r\n\
-         \r\n# Replication\r\nrole:{role}\r\n\r\n# Persistence\r\nloading:1\r\n{}",
-        env!("CARGO_PKG_VERSION"),
-        std::process::id(),
-        progress::info(),
-    );
-    format!("${}\r\n{text}", text.len())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn starting_server_accepts_the_handshake_of_a_caching_library() {
-        let reply = |command: &str| {
-            let args = Vec::from_iter(command.split(' ').map(str::as_bytes));
-            loading_reply(&args, "data", "master", "standalone", "7.4.0")
-        };
-        for command in ["CLIENT TRACKING ON OPTIN", "client no-touch on", "CLIENT NO-EVICT ON"] {
-            assert_eq!(reply(command), "+OK", "{command}");
-        }
-        for command in ["CLIENT TRACKING ON BCAST", "CLIENT TRACKING ON REDIRECT 1", "GET a"] {
-            assert_eq!(reply(command), "-LOADING data", "{command}");
-        }
     }
 }

@@ -196,6 +196,24 @@ fn clients_hear_why_they_wait_while_data_are_loaded() {
     for field in ["redis_version:7", "quoring_ready:0", "loading:1"] {
         assert!(info.contains(field), "{info}");
     }
+    // The handshakes of libraries, with the replies of Redis 8.8 or Valkey 9 while they load.
+    let mut library = server.client().unwrap();
+    for (command, expected) in [
+        ("CLIENT TRACKING ON OPTIN", "OK"),
+        ("client no-touch on", "OK"),
+        ("CLIENT NO-EVICT ON", "OK"),
+        ("CLIENT CAPA redirect", "OK"),
+        (
+            "CLIENT MAINT_NOTIFICATIONS ON",
+            "ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try CLIENT HELP.",
+        ),
+        ("CLUSTER SLOTS", "ERR This instance has cluster support disabled"),
+        ("ECHO Tracer", "Tracer"),
+        ("SUBSCRIBE News", "subscribe News 1"),
+        ("PSUBSCRIBE n*", "psubscribe n* 2"),
+    ] {
+        assert_eq!(library.run(command).unwrap().flat(), expected);
+    }
     let address = server.address();
     let comer = std::thread::spawn(move || {
         loop {
