@@ -99,17 +99,16 @@ fn set_client_flag(connection: &mut Connection, args: Args<'_>, flag: SessionFla
 }
 
 fn client_reply(connection: &mut Connection, args: Args<'_>) {
-    if args.is(2, "on") {
-        connection.reply_mode = ReplyMode::On;
-        connection.reply_ok();
-    } else if args.is(2, "off") {
-        connection.reply_mode = ReplyMode::Off;
-    } else if args.is(2, "skip") {
-        if connection.reply_mode != ReplyMode::Off {
-            connection.reply_mode = ReplyMode::SkipNext;
+    match (ReplyMode::parse(args.at(2)), connection.reply_mode) {
+        (None, _) => connection.reply(|reply| reply.error("ERR syntax error")),
+        // A SKIP inside a transaction applies to the command after EXEC, and ON does not undo it.
+        (Some(ReplyMode::On), ReplyMode::SkipNext) => connection.reply_ok(),
+        (Some(ReplyMode::On), _) => {
+            connection.reply_mode = ReplyMode::On;
+            connection.reply_ok();
         }
-    } else {
-        connection.reply(|reply| reply.error("ERR syntax error"));
+        (Some(_), ReplyMode::Off) => {}
+        (Some(mode), _) => connection.reply_mode = mode,
     }
 }
 

@@ -29,6 +29,7 @@ use base::machine::io::{ConnId, Now};
 use base::machine::rdb_transfer::RdbTransfer;
 use base::resp::parser::Parser;
 use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::SETS_REPLY_MODE;
 use engine::reply::{Protocol, Reply};
 use engine::table::alloc_size;
 use faults::Fault;
@@ -57,6 +58,15 @@ pub enum ReplyMode {
     SkipNext,
     /// Off for the command that runs now.
     Skipping,
+}
+
+impl ReplyMode {
+    /// The mode that this argument of CLIENT REPLY asks for.
+    pub(crate) fn parse(word: &[u8]) -> Option<ReplyMode> {
+        let modes = [("on", ReplyMode::On), ("off", ReplyMode::Off), ("skip", ReplyMode::SkipNext)];
+        let mut modes = modes.into_iter();
+        modes.find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())).map(|(_, mode)| mode)
+    }
 }
 
 /// The options of REPLCONF, and the transfer that SYNC began.
@@ -355,6 +365,17 @@ impl Connection {
             && !self.replies.is_ready_plenty()
             && (!self.replies.has_overlapping_requests
                 || Fault::RepliesAwaitLaterRequests.is_injected())
+            || self.replies.ends_in_transaction() && self.awaits_muted_exec()
+    }
+
+    /// Whether an EXEC with CLIENT REPLY is under way. Redisson 3 loses its reply unless that arrives
+    /// together with the last QUEUED.
+    #[cold]
+    fn awaits_muted_exec(&self) -> bool {
+        let mutes = |it: &Transaction| it.specs.iter().any(|spec| spec.has(SETS_REPLY_MODE));
+        let is_here = self.waiting.is_running() && self.transaction.as_ref().is_some_and(mutes);
+        let is_at_leader = self.tunnel.as_ref().is_some_and(|it| it.queue.sets_reply_mode());
+        (is_here || is_at_leader) && !self.replies.is_ready_plenty()
     }
 
     /// CLIENT REPLY OFF or SKIP: what its commands answer is not sent.

@@ -496,9 +496,14 @@ impl Replies {
         self.held.front().is_some_and(|held| matches!(held.hold, Hold::Answer { soon: true, .. }))
     }
 
+    #[inline]
+    pub(crate) fn ends_in_transaction(&self) -> bool {
+        self.ready.ends_with(b"+QUEUED\r\n")
+    }
+
     /// Whether the ready replies end inside a transaction. The client needs EXEC's reply anyway.
     pub(crate) fn awaits_exec(&self) -> bool {
-        self.ready.ends_with(b"+QUEUED\r\n")
+        self.ends_in_transaction()
             && self.held.front().is_some_and(|held| matches!(held.hold, Hold::Release { .. }))
     }
 

@@ -3,6 +3,8 @@
 
 use engine::args::Args;
 use engine::command::property::Property;
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::SETS_REPLY_MODE;
 use engine::command::table::find_command;
 
 use super::tunnel::scanner::{ScanResult, Scanner};
@@ -18,6 +20,8 @@ struct Balance {
     owed_replies: i64,
     /// After an irregular command, replies are only checked to be whole.
     is_irregular: bool,
+    /// CLIENT REPLY inside a transaction leaves elements out of EXEC's array.
+    may_lack_elements: bool,
 }
 
 impl ReplyCheck {
@@ -28,6 +32,14 @@ impl ReplyCheck {
             balance.owed_replies += 1;
             balance.is_irregular |= find_command(args)
                 .is_ok_and(|spec| spec.is_subscribe() || spec.is(Property::IrregularReplies));
+        }
+    }
+
+    /// Records that a command has been added to a transaction.
+    #[inline(always)]
+    pub(crate) fn on_queued(&mut self, spec: &CommandSpec) {
+        for balance in &mut self.0 {
+            balance.may_lack_elements |= spec.has(SETS_REPLY_MODE);
         }
     }
 
@@ -65,7 +77,7 @@ impl Balance {
             }
         }
         match self.owed_replies {
-            _ if !is_idle => Ok(()),
+            _ if !is_idle || self.may_lack_elements => Ok(()),
             _ if !self.scanner.is_between() => Err("an incomplete reply"),
             1.. if !self.is_irregular => Err("too few replies"),
             ..=-1 if !self.is_irregular => Err("too many replies"),

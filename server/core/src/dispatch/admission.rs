@@ -551,6 +551,7 @@ impl Core {
     ) {
         if let Some(transaction) = &mut connection.transaction {
             transaction.add(spec, args, &self.store.shards_needed(spec, args));
+            connection.replies.check.on_queued(spec);
         }
         connection.reply(|reply| reply.simple("QUEUED"));
     }

@@ -73,10 +73,9 @@ impl Core {
     }
 
     fn hold_group(&mut self, connection: &mut Connection, part: Part, shards: &[u16]) {
-        let (id, silent) = (connection.id, connection.is_silent());
-        if silent {
-            connection.replies.discard_part(part);
-        }
+        // CLIENT REPLY OFF inside a transaction leaves the reply up to that command.
+        let silent = connection.is_silent() && connection.replies.part_bytes(part).is_empty();
+        let id = connection.id;
         let mut holds = smallvec::SmallVec::<Hold, 4>::new();
         let unreleased = silent.then_some(&mut connection.unreleased);
         self.for_each_fence(id, unreleased, shards, |hold| holds.push(hold));

@@ -96,8 +96,17 @@ impl Core {
         );
     }
 
+    /// As in Redis, the elements that CLIENT REPLY mutes are missing from EXEC's array.
+    #[inline]
     pub(crate) fn exec_queued_command(&mut self, connection: &mut Connection, command: &OwnedArgs) {
-        let args = command.as_args();
+        let muted = connection.is_silent().then(|| connection.replies.begin_part());
+        self.exec_checked(connection, command.as_args());
+        if let Some(part) = muted.filter(|_| connection.is_silent()) {
+            connection.replies.discard_part(part);
+        }
+    }
+
+    fn exec_checked(&mut self, connection: &mut Connection, args: Args<'_>) {
         let Ok(spec) = find_command(args) else { return };
         if let Err(CommandError(error)) =
             check_permissions(&mut self.context, connection, spec, args, CheckSite::Exec)

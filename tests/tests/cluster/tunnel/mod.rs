@@ -4,6 +4,7 @@ mod caches;
 mod kills;
 mod leavers;
 mod listeners;
+mod muting;
 mod primaries;
 
 use std::collections::{BTreeSet, HashMap};

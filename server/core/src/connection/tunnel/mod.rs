@@ -5,6 +5,7 @@
 
 pub(crate) mod ledger;
 pub mod listens;
+pub(crate) mod muting;
 pub(crate) mod outcome;
 pub mod queue;
 mod reply_rate;

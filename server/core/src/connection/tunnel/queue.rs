@@ -13,6 +13,7 @@ use engine::reply::{Protocol, Reply};
 use faults::Fault;
 
 use super::listens::UpstreamObserver;
+use super::muting::Muting;
 use super::results::ReplyResults;
 use super::words::{find_word, write_command, write_mode, write_say, write_word};
 use crate::connection::timeout::BlockingTimeout;
@@ -69,6 +70,7 @@ pub struct ProxiedCommand {
     pub after: Vec<OwnedArgs>,
     /// The position of each of those in its transaction.
     pub(crate) after_positions: Box<[usize]>,
+    pub(crate) muting: Option<Box<Muting>>,
     /// A local reply that replaces the leader's.
     pub(crate) local_reply: Option<Box<[u8]>>,
     pub(crate) bytes: usize,
@@ -307,6 +309,12 @@ impl Queue {
         if first.replies_to_skip > 0 {
             return true;
         }
+        if let Some(muting) = &first.muting {
+            let start = out.len();
+            self.results.on_muted_piece(bytes, muting, first.silent, out);
+            self.has_partial_reply |= out.len() > start;
+            return true;
+        }
         self.results.on_piece(bytes, !first.after_positions.is_empty());
         if !first.silent && first.local_reply.is_none() {
             self.has_partial_reply = true;
@@ -488,6 +496,7 @@ impl Queue {
         item.harmless = true;
         self.logged_count -= usize::from(std::mem::take(&mut item.is_logged));
         item.after = Vec::new();
+        item.muting = None;
         item.hidden = 0;
         item.replies_to_skip = 0;
     }
@@ -514,6 +523,11 @@ impl Queue {
         *self = Queue::default();
     }
 
+    /// Whether the last command is a transaction with CLIENT REPLY.
+    pub(crate) fn sets_reply_mode(&self) -> bool {
+        self.commands.back().is_some_and(|last| last.muting.is_some())
+    }
+
     /// The commands as their client has sent them, if the client gets each of their replies.
     pub(crate) fn as_plain_input(&self) -> Option<Vec<u8>> {
         let (mut out, mut start) = (Vec::new(), self.answered);
@@ -538,7 +552,15 @@ impl Queue {
         for item in &self.commands {
             let text = &self.buffer[start..start + item.bytes];
             start += item.bytes;
-            if item.bytes > 0 {
+            if let Some(muting) = &item.muting {
+                let original = &muting.original;
+                let (hidden, exec) = original.split_at(original.len() - visible_tail_bytes(item));
+                out.extend_from_slice(&text[..item.session_bytes]);
+                write_mode(&mut out, false);
+                out.extend_from_slice(hidden);
+                write_mode(&mut out, !item.silent);
+                out.extend_from_slice(exec);
+            } else if item.bytes > 0 {
                 let (session, command) = text.split_at(item.session_bytes);
                 let quiet = item.silent || item.local_reply.is_some();
                 let shown = if quiet { 0 } else { visible_tail_bytes(item) };

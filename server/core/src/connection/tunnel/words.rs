@@ -31,7 +31,7 @@
 //! | --- | --- |
 //! | `\0mode on` or `off` | enables or suppresses replies |
 //! | `\0say bytes` | emits an already generated reply |
-//! | `\0end on`, `off` or `skip` | ends the replay, and restores the CLIENT REPLY mode |
+//! | `\0end on`, `off`, `skip` or `same` | ends the replay, and sets the CLIENT REPLY mode |
 //!
 //! Between replies, the leader may send:
 //!

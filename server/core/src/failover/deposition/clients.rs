@@ -248,7 +248,7 @@ impl FrozenClient {
             connection.replays.push(connection.transaction.take());
             write_mode(&mut input, false);
             messages.iter().for_each(|it| write_command(&mut input, it.as_args().iter_from(0)));
-            write_end(&mut input, ReplyMode::On);
+            write_end(&mut input, Some(ReplyMode::On));
         }
         for command in lost {
             let args = command.repetition(core.context.now.mono_ns);

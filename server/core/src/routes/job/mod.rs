@@ -350,6 +350,7 @@ impl Core {
             }
             match &job.replies[start..end] {
                 [] => self.exec_queued_command(connection, command),
+                _ if connection.is_silent() => {}
                 reply => connection.replies.begin().0.extend_from_slice(reply),
             }
             start = end;

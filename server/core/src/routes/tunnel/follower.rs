@@ -14,7 +14,9 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::place::{ClientState, Place};
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{BLOCKING, FAST, INDEX, READONLY, SYSTEM, WRITE};
+use engine::command::spec::flag::{
+    BLOCKING, FAST, INDEX, READONLY, SETS_REPLY_MODE, SYSTEM, WRITE,
+};
 use faults::Fault;
 use replication::buggify::{Point, takes_rare_path};
 
@@ -194,6 +196,7 @@ pub(crate) fn is_repeatable(spec: &CommandSpec) -> bool {
     spec.is_read()
         || spec.waits_for_nodes()
         || spec.changes_session()
+        || spec.has(SETS_REPLY_MODE)
         || match spec.run {
             Run::Server(Echo | Info | Ping | Pubsub | Subscribe | Time) => true,
             Run::Server(Tracking | Unwatch | Watch) => true,
@@ -225,14 +228,6 @@ pub(super) fn publishes(spec: &CommandSpec) -> bool {
 
 pub(super) fn shows_data(spec: &CommandSpec) -> bool {
     spec.is_read() || spec.is_script()
-}
-
-/// Refuses CLIENT REPLY in MULTI: the follower handles it, but the leader runs the transaction.
-pub(crate) fn refuse_in_transaction(context: &mut Context, connection: &mut Connection) {
-    let text = b"ERR Command not allowed inside a transaction";
-    connection.fail_queueing(text);
-    context.count_error(text);
-    connection.reply(|reply| reply.error(text));
 }
 
 /// Fails all of a client's queued commands, for lack of a leader.

@@ -39,7 +39,7 @@ use replication::link::channel::Channel;
 
 use self::follower::{
     acts_through_log, affects_tracking, execution_site, has_logged_reply, is_repeatable, publishes,
-    refuse_in_transaction, shows_data,
+    shows_data,
 };
 use self::redirect::redirect_to_leader;
 use self::session::session_of;
@@ -47,6 +47,7 @@ use self::upstream::resume_upstream;
 use crate::admin::hello::apply_login;
 use crate::connection::query::QueryBuffer;
 use crate::connection::tunnel::listens::UpstreamObserver;
+use crate::connection::tunnel::muting::Muting;
 use crate::connection::tunnel::queue::{Kind, ProxiedCommand, write_transaction};
 use crate::connection::tunnel::words::{CLOSE, GO_ON, write_command};
 use crate::connection::tunnel::{TunnelWait, Upstream};
@@ -94,10 +95,8 @@ impl Core {
             return self.reject_command(connection, args, text.into());
         }
         if connection.transaction.is_some() && !spec.runs_inside_multi() {
-            return connection.behind_tunnel(|connection| match spec.has(SETS_REPLY_MODE) {
-                true => refuse_in_transaction(&mut self.context, connection),
-                false => self.queue_command(connection, spec, args),
-            });
+            return connection
+                .behind_tunnel(|connection| self.queue_command(connection, spec, args));
         }
         if (spec.changes_session() || is_login(spec))
             && connection.is_tunnel_busy()
@@ -283,14 +282,20 @@ impl Core {
         }
         let Some(transaction) = connection.transaction.take() else { return };
         let commands = transaction.commands();
-        let is_change =
-            |spec: &CommandSpec| spec.changes_session() || UpstreamObserver::awaits_reply_to(spec);
+        let is_change = |spec: &CommandSpec| {
+            spec.changes_session()
+                || spec.has(SETS_REPLY_MODE)
+                || UpstreamObserver::awaits_reply_to(spec)
+        };
         let positions =
             (0..commands.len()).filter(|at| spec_of(&commands[*at]).is_some_and(is_change));
         let positions: Box<[usize]> = positions.collect();
         let is_barrier = !positions.is_empty() || transaction.edits_system;
         let specs = || transaction.specs.iter().copied();
         let harmless = specs().all(is_repeatable);
+        let muting =
+            specs().any(|it| it.has(SETS_REPLY_MODE)).then(|| Muting::of(commands)).flatten();
+        let unmuted = muting.as_ref().map(|it| it.unmuted(commands));
         let proxied = ProxiedCommand {
             kind: Kind::Exec,
             silent: connection.is_silent(),
@@ -304,11 +309,12 @@ impl Core {
             protocol: connection.protocol,
             after: positions.iter().map(|at| commands[*at].clone()).collect(),
             after_positions: positions,
+            muting,
             ..ProxiedCommand::default()
         };
         let Core { context, waiting, tunnels, .. } = self;
         tunnels.enqueue_for_leader(context, waiting, connection, proxied, |text| {
-            write_transaction(text, commands)
+            write_transaction(text, unmuted.as_deref().unwrap_or(commands))
         });
         if let Some(tunnel) = &mut connection.tunnel {
             tunnel.observer.is_caching_given = false;
@@ -337,7 +343,7 @@ impl Core {
                 (Run::Server(ServerCommand::Auth | ServerCommand::Hello), _) => {
                     connection.closing |= !apply_login(&self.context, connection, args);
                 }
-                (Run::Server(server), _) if spec.changes_session() => {
+                (Run::Server(server), _) if spec.changes_session() || spec.has(SETS_REPLY_MODE) => {
                     let (_, start) = connection.replies.begin();
                     self.run_server_command(connection, server, spec, args, true);
                     connection.replies.discard_from(start);

@@ -67,11 +67,13 @@ pub(crate) fn session_of(connection: &Connection) -> Vec<u8> {
 }
 
 /// Encodes the end of a replay, which restores the client's reply mode and open transaction.
-pub(crate) fn write_end(out: &mut Vec<u8>, mode: ReplyMode) {
+/// Without a mode, the one that the replay has set stays.
+pub(crate) fn write_end(out: &mut Vec<u8>, mode: Option<ReplyMode>) {
     let mode: &[u8] = match mode {
-        ReplyMode::On | ReplyMode::Skipping => b"on",
-        ReplyMode::Off => b"off",
-        ReplyMode::SkipNext => b"skip",
+        Some(ReplyMode::On | ReplyMode::Skipping) => b"on",
+        Some(ReplyMode::Off) => b"off",
+        Some(ReplyMode::SkipNext) => b"skip",
+        None => b"same",
     };
     write_command(out, [END, mode].into_iter());
 }
@@ -113,11 +115,12 @@ pub(crate) fn obey(
             if !Fault::WaitingQueued.is_injected() {
                 connection.transaction = transaction;
             }
-            connection.reply_mode = match args.at(1) {
-                b"off" => ReplyMode::Off,
-                b"skip" => ReplyMode::SkipNext,
-                _ => ReplyMode::On,
+            // This command must not use up a SKIP.
+            let same = match connection.reply_mode {
+                ReplyMode::Skipping => ReplyMode::SkipNext,
+                mode => mode,
             };
+            connection.reply_mode = ReplyMode::parse(args.at(1)).unwrap_or(same);
             Some(())
         }
         _ => None,

@@ -282,7 +282,7 @@ impl Tunnels {
                     ReplyMode::Skipping if next.is_some() => ReplyMode::SkipNext,
                     mode => mode,
                 };
-                write_end(&mut replay, mode);
+                write_end(&mut replay, (!tunnel.queue.sets_reply_mode()).then_some(mode));
             }
             if let Some(command) = next {
                 write_command(&mut replay, command.as_args().iter_from(0));
