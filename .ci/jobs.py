@@ -93,6 +93,7 @@ FUZZER_SECONDS = {"resp": 10, "recovery": 10, **dict.fromkeys(SHORT_FUZZERS.spli
 SCRIPTS = {
     "reader of the formats": "tests/formats/run",
     "client libraries": "tests/clients/run",
+    "libraries through failovers": "tests/clients/mix",
     "clients of Valkey": "tests/clients/stores/run",
     "Helm chart": "tests/helm/run",
     "outside services": "tests/keys/run",
@@ -218,6 +219,8 @@ SOAK = [
         for name, (flags, _, count) in SIMULATIONS.items()
     ),
     scripted("client libraries", SERVER, 1800),
+    scripted("libraries through failovers", f"{SERVER} 10 10", 900),
+    scripted("libraries through failovers", f"{SERVER} --regions 3", 600, ", in three regions"),
     scripted("clients of Valkey", SERVER, 600),
     *(
         Job(f"platform: {it}", SCENARIO, f"timeout 5400 tests/platforms/run {it} {BIN}", FOR_SOAK)
