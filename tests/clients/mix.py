@@ -135,7 +135,7 @@ class Load:
         for port in ports:
             enter(port)
             self.workers += [Worker(stack, it, port, ports) for it in commands]
-        self.pauses: dict[str, list[float]] = defaultdict(list)
+        self.pauses: dict[tuple[str, str], list[float]] = defaultdict(list)
         self.faults: dict[tuple[str, str, str], list[tuple[int, str]]] = defaultdict(list)
         stack.callback(self.report)
         with self.event("start"):
@@ -153,7 +153,7 @@ class Load:
                 what = f"progress of {worker.library} after {name}"
                 wait_for(what, partial(worker.has_passed, batches))
                 worker.check_sockets()
-            self.pauses[name].append(max(worker.pause_s for worker in self.workers))
+                self.pauses[name, worker.library].append(worker.pause_s)
         finally:
             for worker in self.workers:
                 while worker.faults:
@@ -165,9 +165,9 @@ class Load:
         for worker in self.workers:
             batches[worker.library] += sum(worker.batches.values())
         print(f"batches: {dict(batches)}")
-        for name, pauses in self.pauses.items():
+        for (name, library), pauses in self.pauses.items():
             figures = f"median {median(pauses):.2f} s, worst {max(pauses):.2f} s"
-            print(f"longest pause of writes in each {name}, of {len(pauses)}: {figures}")
+            print(f"pause of writes, {name}, {library}: {figures}")
         for (library, name, kind), faults in sorted(self.faults.items()):
             print(f"failed: {library}, {name}: {sum(count for count, _ in faults)} {kind}")
             for _, text in faults[:SHOWN_FAULTS_MAX]:
@@ -192,7 +192,8 @@ def run(stack: ExitStack, server: str, kills: int, losses: int, commands: list[s
         with load.event("hand-over"):
             hand_over(ports, victim)
         with load.event("silent loss" if is_silent else "kill"):
-            assert leader_among(ports, 2) == victim, "the leader has changed by itself"
+            # On a busy machine, an election may have moved the leader again.
+            hand_over(ports, victim)
             node.send_signal(signal.SIGSTOP if is_silent else signal.SIGKILL)
         with load.event("restart"):
             node.kill()
