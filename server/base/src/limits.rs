@@ -401,6 +401,25 @@ pub const RESUBSCRIBED_NAMES_MAX: usize = 1000;
 pub const HANDOVER_QUIET_NS: u64 = 20_000_000;
 pub const HANDOVER_LINGER_NS_MAX: u64 = 500_000_000;
 
+/// A client drain waits for a load balancer only if `/readyz` has passed within this time, which is
+/// twice the longest default interval of common balancers.
+pub const BALANCER_PROBE_NS_MAX: u64 = 60_000_000_000;
+
+/// A client drain closes a connection after this time without traffic, which exceeds the pauses
+/// within one pipeline. Inside a transaction, the application may be computing its next command.
+pub const DRAIN_QUIET_NS: u64 = 100_000_000;
+pub const DRAIN_TRANSACTION_QUIET_NS: u64 = 1_000_000_000;
+
+/// From the first time on, a client drain closes a busy connection behind its last reply. From the
+/// second on, it closes between any commands: the usual waits of job queues, 1 or 2 s, have ended.
+/// With the default `drain-wait-ms`, the deadline fits into the 10 s that `docker stop` allows.
+pub const DRAIN_AFTER_REPLY_NS: u64 = 500_000_000;
+pub const DRAIN_AT_BOUNDARY_NS: u64 = 3_000_000_000;
+pub const DRAIN_CLOSING_NS_MAX: u64 = 5_000_000_000;
+
+/// Interval at which a client drain looks at the remaining connections.
+pub const DRAIN_SWEEP_NS: u64 = 10_000_000;
+
 /// Interval of membership gossip, and how long a node goes without a leader before asking its peers
 /// whether it was removed.
 pub const GOSSIP_NS: u64 = 1_000_000_000;

@@ -22,6 +22,8 @@ use runtime::threads::Messenger;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use server_core::metrics::probe::ProbeRequest;
 
+const LOADING: &str = "this node loads its data, or waits for its cluster";
+
 /// The port closes when this is dropped.
 pub struct Endpoint {
     mailbox: Arc<Mailbox>,
@@ -52,8 +54,9 @@ impl Endpoint {
         let server = Server {
             listeners,
             exchanges: Vec::new(),
-            health: Health::new(&mailbox, || ProbeRequest::Readiness),
-            synced: Health::new(&mailbox, || ProbeRequest::Synced),
+            health: Health::new(&mailbox, || ProbeRequest::Liveness, None),
+            ready: Health::new(&mailbox, || ProbeRequest::Readiness, Some(LOADING)),
+            synced: Health::new(&mailbox, || ProbeRequest::Synced, Some(LOADING)),
             scrape: Scrape::new(&mailbox),
             mailbox: mailbox.clone(),
         };
@@ -83,6 +86,7 @@ struct Server {
     /// Oldest first.
     exchanges: Vec<Exchange>,
     health: Health,
+    ready: Health,
     synced: Health,
     scrape: Scrape,
     mailbox: Arc<Mailbox>,
@@ -133,15 +137,15 @@ impl Server {
 
     fn answer(&mut self, now: Instant) {
         let is_awaited = |route| self.exchanges.iter().any(|it| it.awaited() == Some(route));
-        let is_probed = is_awaited(Route::Health) || is_awaited(Route::Readiness);
-        let probes = self.health.advance(is_probed, now);
+        let health = self.health.advance(is_awaited(Route::Health), now);
+        let ready = self.ready.advance(is_awaited(Route::Readiness), now);
         let synced = self.synced.advance(is_awaited(Route::Synced), now);
         let metrics = self.scrape.advance(is_awaited(Route::Metrics), now);
         for exchange in &mut self.exchanges {
             let response = match exchange.awaited() {
-                Some(Route::Health) => probes.as_ref().map(|it| &it.health),
-                Some(Route::Readiness) => probes.as_ref().map(|it| &it.readiness),
-                Some(Route::Synced) => synced.as_ref().map(|it| &it.readiness),
+                Some(Route::Health) => health.as_ref(),
+                Some(Route::Readiness) => ready.as_ref(),
+                Some(Route::Synced) => synced.as_ref(),
                 Some(Route::Metrics) => metrics.as_ref(),
                 None => None,
             };

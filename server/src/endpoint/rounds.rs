@@ -1,5 +1,5 @@
 //! Queries all cores for the metrics port and builds the responses. A round is one query per core.
-//! HTTP requests share the round in flight, so a stuck core has at most three queries queued.
+//! HTTP requests share the round in flight, so a stuck core has at most four queries queued.
 
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
@@ -47,49 +47,48 @@ impl Mailbox {
     }
 }
 
-/// The responses of `/healthz`, and of `/readyz` or `/syncedz`.
-pub(super) struct Probes {
-    pub health: Response,
-    pub readiness: Response,
-}
-
+/// One of `/healthz`, `/readyz` and `/syncedz`.
 pub(super) struct Health {
     make_query: fn() -> ProbeRequest,
+    /// Why the check fails before the cores start, if it does.
+    loading_reason: Option<&'static str>,
     round: Round,
     /// The first reason that a core gave in this round for not being ready.
     not_ready_reason: Option<&'static str>,
 }
 
 impl Health {
-    pub(super) fn new(mailbox: &Arc<Mailbox>, make_query: fn() -> ProbeRequest) -> Health {
-        Health { make_query, round: Round::new(mailbox), not_ready_reason: None }
+    pub(super) fn new(
+        mailbox: &Arc<Mailbox>,
+        make_query: fn() -> ProbeRequest,
+        loading_reason: Option<&'static str>,
+    ) -> Health {
+        Health { make_query, loading_reason, round: Round::new(mailbox), not_ready_reason: None }
     }
 
-    /// Returns the responses once they are requested and available.
-    pub(super) fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Probes> {
-        let probes = |reason: Option<&str>| Probes {
-            health: Response::line(OK, "ok"),
-            readiness: Response::line(reason.map_or(OK, |_| UNAVAILABLE), reason.unwrap_or("ok")),
+    /// Returns the response once it is requested and available.
+    pub(super) fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Response> {
+        let respond = |reason: Option<&str>| {
+            Response::line(reason.map_or(OK, |_| UNAVAILABLE), reason.unwrap_or("ok"))
         };
         while let Some(response) = self.round.receive() {
             if let ProbeResponse::Readiness(reason) = response {
                 self.not_ready_reason = self.not_ready_reason.or(reason);
             }
             if self.round.pending_cores.is_empty() {
-                return Some(probes(self.not_ready_reason.take()));
+                return Some(respond(self.not_ready_reason.take()));
             }
         }
         if !is_wanted {
             return None;
         }
         if !self.round.begin(now, self.make_query) {
-            return Some(probes(Some("this node loads its data, or waits for its cluster")));
+            return Some(respond(self.loading_reason));
         }
         let core = *self.round.stuck_cores(now).first()?;
         let why =
             format!("core {core} has not answered for {} s", (now - self.round.began).as_secs());
-        let failure = || Response::line(UNAVAILABLE, &why);
-        Some(Probes { health: failure(), readiness: failure() })
+        Some(respond(Some(&why)))
     }
 }
 

@@ -6,7 +6,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use base::limits::HANDOVER_QUIET_NS;
 use harness::cluster::STEADY_MS;
 use harness::{Client, Cluster, Value};
 
@@ -21,7 +20,7 @@ struct Load {
     done: AtomicU64,
     /// Keys of writes with an unknown outcome.
     in_doubt: Mutex<Vec<String>>,
-    /// Keys of unanswered writes sent after a stopping node's short grace period.
+    /// Keys of writes that met the end of a stopping node's connection. They must not have run.
     late: Mutex<Vec<String>>,
     has_stopped_node: AtomicBool,
     began: Instant,
@@ -79,26 +78,22 @@ impl Load {
                 std::thread::sleep(Duration::from_millis(1));
                 continue;
             };
-            let mut asked = Instant::now();
             while !self.stops() {
                 next += 1;
                 let key = format!("k:{c}:{next}");
-                let before = std::mem::replace(&mut asked, Instant::now());
                 let sent = client.send(&["SET", &key, &next.to_string()]);
-                let is_late = before.elapsed() >= Duration::from_nanos(HANDOVER_QUIET_NS);
                 match sent.and_then(|()| client.read()) {
                     Ok(Value::Simple(_)) => {
                         acknowledged.push(next);
                         self.note_acknowledged();
                     }
-                    // Not executed: the node is a follower, or there was no leader for seconds.
+                    // Not executed: there was no leader for seconds.
                     Ok(Value::Error(error)) => {
-                        let refused = ["READONLY ", "CLUSTERDOWN No primary "];
-                        assert!(refused.iter().any(|why| error.starts_with(why)), "{error}");
+                        assert!(error.starts_with("CLUSTERDOWN No primary "), "{error}");
                         std::thread::sleep(Duration::from_millis(1));
                         break;
                     }
-                    Err(_) if is_late && self.has_stopped_node.load(Ordering::Relaxed) => {
+                    Err(_) if self.has_stopped_node.load(Ordering::Relaxed) => {
                         self.late.lock().unwrap().push(key);
                         break;
                     }

@@ -339,6 +339,8 @@ listed_enum! {
         MessagesJoined,
         /// A peer that asks why it has no links is not dialled at its source address.
         AskersUnseen,
+        /// A client drain closes connections whatever they have in flight.
+        DrainClosesBusyClient,
         /// A node that stops lets keys expire, and waits until that is committed.
         ExpiresStopping,
         /// A script that starts again is not undone.

@@ -39,6 +39,14 @@ commands! {
                 run: Server(ClientCommand), place: SessionChange,
                 help: ["CAPA <capability> [...]", "    Records REDIRECT for the CAPA filters."],
             }
+            "drain" "(ON | OFF):enabled" {
+                summary: "Makes this node unready and closes its clients, or makes it ready again.",
+                group: "connection", since: "7.2.4", cost: "O(N) in the number of clients",
+                arity: 3, flags: [ADMIN NOSCRIPT STALE], acl: [CONNECTION], keys: [],
+                run: Server(ClientCommand), place: Node,
+                help: ["DRAIN (ON|OFF)",
+                    "    Fails this node's readiness check, and then closes its present clients."],
+            }
             "getname" "" {
                 summary: "Returns the name of the connection.",
                 group: "connection", since: "2.6.9", cost: "O(1)",

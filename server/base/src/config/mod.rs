@@ -210,6 +210,8 @@ pub struct Config {
     pub clients_possible: usize,
     /// Seconds after which an idle client is closed; 0 never.
     pub timeout_s: u64,
+    /// How long a client drain waits for a load balancer to notice that the node is unready.
+    pub drain_wait_ms: u64,
     pub tcp_keepalive_s: u32,
     /// The I/O backend. If `None`, it is detected at startup.
     pub io: Option<Io>,
@@ -375,6 +377,7 @@ impl Default for Config {
             maxclients: CLIENTS_MAX,
             clients_possible: usize::MAX,
             timeout_s: 0,
+            drain_wait_ms: 3000,
             tcp_keepalive_s: 300,
             io: None,
             poll_us: 0,

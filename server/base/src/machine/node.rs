@@ -52,6 +52,8 @@ pub struct ClientCounts {
     pub tunnelled: AtomicUsize,
     /// The connections by which this node proxies its own clients.
     pub upstreams: AtomicUsize,
+    /// The cores that have closed their clients in a client drain.
+    pub drained_cores: AtomicUsize,
 }
 
 impl ClientCounts {

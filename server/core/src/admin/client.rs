@@ -68,6 +68,11 @@ pub(crate) fn client_command(
         },
         "pause" => client_pause(context, fan_outs, connection, args),
         "unpause" => fan_outs.ask(CoreRequest::Unpause, ReplyKind::Ok),
+        "drain" if args.is(2, "on") || args.is(2, "off") => {
+            super::audit::audit_admin_command(context, connection, args.iter_from(0));
+            fan_outs.ask(CoreRequest::ClientDrain(args.is(2, "on")), ReplyKind::Ok);
+        }
+        "drain" => connection.reply(|reply| reply.error("ERR syntax error")),
         "kill" => client_kill(context, fan_outs, connection, args),
         "no-evict" => set_client_flag(connection, args, SessionFlag::NoEvict),
         "no-touch" => set_client_flag(connection, args, SessionFlag::NoTouch),

@@ -189,7 +189,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
          run_id:{}\r\nhz:10\r\n\
          configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
          executable:{}\r\nconfig_file:{}\r\navailability_zone:{}\r\n\
-         quoring_restart_obstacle:{}\r\n{unfinished}{}",
+         quoring_restart_obstacle:{}\r\nquoring_client_drain:{}\r\n{unfinished}{}",
         env!("CARGO_PKG_VERSION"),
         context.config.discovery.mode(),
         context.config.io.unwrap_or_default().name(),
@@ -206,6 +206,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
         context.config.file.as_deref().unwrap_or(Path::new("")).display(),
         context.config.discovery.zone,
         context.host.restart_obstacle().map_or("none", |it| it.name()),
+        context.client_drain_state(),
         match replication.why_not_ready(context,) {
             None => "quoring_ready:1\r\n".into(),
             Some(why) => format!("quoring_ready:0\r\nquoring_waits_for:{why}\r\n"),

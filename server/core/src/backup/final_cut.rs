@@ -19,7 +19,7 @@ use crate::mesh::cuts::{CutMessage, ShutdownStage, Step};
 use crate::mesh::fitness::UnfitReason;
 use crate::replica::leadership::Mode;
 
-/// SIGTERM or SHUTDOWN, on every core. A second one does not wait.
+/// Begins a stop, on every core. A second request does not wait.
 pub(crate) fn on_shutdown_request(core: &mut Core, is_immediate: bool) {
     let Core { context, checkpoints, replication, .. } = core;
     let archiving = &mut checkpoints.archiving;

@@ -27,6 +27,7 @@ use read_ahead::ReadAhead;
 use table::Connections;
 
 use crate::connection::Connection;
+use crate::connection::departure::Departure;
 use crate::connection::query::QueryBuffer;
 use crate::connection::session::SessionChange;
 use crate::connection::watched::Watched;
@@ -144,7 +145,9 @@ impl Clients {
             connection.is_sentinel && !context.config.discovery.sentinel_auth;
         let is_full = !self.connections.try_admit(context.clients_max());
         let is_protected = context.config.is_closed_to(&context.auth.users, peer.ip());
-        let is_barred = is_protected || context.lifecycle.is_draining();
+        let is_stopping = context.lifecycle.is_draining()
+            || context.client_drain.refuses_clients && !connection.is_sentinel;
+        let is_barred = is_protected || is_stopping;
         if is_full && !is_barred && !connection.is_sentinel && self.make_room_in_reserve(context) {
             self.connections.reserved.push(conn);
             return self.connections.insert(connection);
@@ -155,9 +158,9 @@ impl Clients {
             connection.closing = true;
         }
         // A stopping server closes silently, since a "max clients" error would mislead operators.
-        if is_full && !context.lifecycle.is_draining() {
+        if is_full && !is_stopping {
             connection.reply(|reply| reply.error(reserve::TOO_MANY_CLIENTS));
-        } else if is_protected && !context.lifecycle.is_draining() {
+        } else if is_protected && !is_stopping {
             context.audit("connection-refused", |line| {
                 line.text("client", peer.to_string()).text("reason", "protected-mode")
             });
@@ -271,6 +274,9 @@ pub(crate) fn note_sending(
     context.counters.add(Counter::BytesOut, bytes as u64);
     context.counters.add(Counter::Sends, 1);
     context.polling.on_reply(context.now.mono_ns);
+    if connection.departure != Departure::Stays {
+        connection.cut_after_reply(context.settings.shared_bytes_min);
+    }
     connection.closing
         || connection.ended
         || context.lifecycle.is_draining()

@@ -2,6 +2,7 @@
 //! tunnel is the connection by which a follower proxies the client to the leader.
 
 mod affinity;
+pub(crate) mod departure;
 pub mod filter;
 mod held_messages;
 mod kept;
@@ -28,6 +29,7 @@ use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNSENT_REPLY_BYTES_MAX
 use base::machine::io::{ConnId, Now};
 use base::machine::rdb_transfer::RdbTransfer;
 use base::resp::parser::Parser;
+use departure::Departure;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SETS_REPLY_MODE;
 use engine::reply::{Protocol, Reply};
@@ -142,8 +144,9 @@ pub struct Connection {
     pub closing: bool,
     /// Close without sending them, as soon as its messages are published.
     pub is_dropped: bool,
-    /// End of input was reached.
+    /// End of input was reached, or a client drain has cut the input.
     pub ended: bool,
+    pub(crate) departure: Departure,
     /// A send has failed, so replies are dropped.
     pub unheard: bool,
     /// `query` holds no complete command.
@@ -236,6 +239,7 @@ impl Connection {
             closing: false,
             is_dropped: false,
             ended: false,
+            departure: Departure::Stays,
             unheard: false,
             needs_bytes: false,
             skipper: None,

@@ -3,12 +3,13 @@
 //! - [`budget`]: work per event loop pass. [`counting`]: statistics. [`pause`]: CLIENT PAUSE.
 //! - [`system`]: the copy of users and libraries. [`tokens`]: logins by token.
 //! - [`auth`]: users and refused logins. `audit`: events for the audit log. `lifecycle`: shutdown.
-//! - `polling`: events that are expected soon.
+//! - `polling`: events that are expected soon. `client_drain`: clients that move to other nodes.
 
 mod audit;
 pub mod auth;
 pub(crate) mod authors;
 pub mod budget;
+pub(crate) mod client_drain;
 pub(crate) mod counting;
 mod lifecycle;
 pub(crate) mod outcomes;
@@ -30,6 +31,7 @@ use base::machine::large::LargeWork;
 use base::machine::node::Node;
 use base::placement::ActiveCores;
 use budget::{Backpressure, Budget, Housekeeping};
+use client_drain::ClientDrain;
 use engine::args::Args;
 use engine::command::property::Property;
 use engine::command::spec::CommandSpec;
@@ -101,6 +103,7 @@ pub struct Context {
     pub(crate) backpressure: Backpressure,
     pub(crate) housekeeping: Housekeeping,
     pub(crate) lifecycle: Lifecycle,
+    pub(crate) client_drain: ClientDrain,
     pub(crate) polling: polling::Polling,
     /// A client has sent READONLY to this node since its start.
     pub(crate) has_readers: bool,
@@ -191,6 +194,7 @@ impl Context {
             backpressure: Backpressure::default(),
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),
+            client_drain: ClientDrain::default(),
             polling: polling::Polling::default(),
             has_readers: false,
             node_memory_bytes: None,

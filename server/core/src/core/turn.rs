@@ -162,7 +162,7 @@ impl Machine for Core {
             Input::Mesh { message, .. } => self.on_message(message),
             Input::Log(done) => self.on_background_done(done),
             Input::Load(load) => reassignment::on_load(self, load),
-            Input::Shutdown => crate::backup::final_cut::on_shutdown_request(self, false),
+            Input::Shutdown => self.on_stop_request(false),
         }
         self.run_ready();
     }
@@ -344,6 +344,9 @@ impl Core {
         }
         if !self.cold.rewrites.is_empty() {
             cold::peers::rewrite_keys(self);
+        }
+        if self.context.client_drain.wake_ns.is_some_and(|at| at <= self.context.now.mono_ns) {
+            self.drive_client_drain();
         }
         self.run_housekeeping();
     }

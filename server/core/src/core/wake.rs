@@ -97,6 +97,7 @@ impl Core {
         visit(replication.links.next_wake_ns());
         visit(replication.catch_up.next_wake_ns());
         visit(self.tunnels.next_wake_ns());
+        visit(context.client_drain.wake_ns);
         if context.pause.is_on() {
             visit(self.pause_wake_ns());
         }

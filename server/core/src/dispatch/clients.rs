@@ -25,6 +25,7 @@ use crate::admin::transaction::unwatch_keys;
 use crate::clients::note_received;
 use crate::clients::read_ahead::{Next, ReadAhead, read_ahead, with_inline_args};
 use crate::clients::unread::{UNAUTHENTICATED_LIMIT, exceeds_output_limit};
+use crate::connection::departure::Departure;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
@@ -43,7 +44,7 @@ impl Core {
             self.clients.refuse_tls_hello(&self.context, &mut connection, bytes);
         }
         note_received(&mut self.context, &mut connection, bytes.len());
-        if connection.closing || connection.sync.is_running {
+        if connection.closing || connection.ended || connection.sync.is_running {
             return self.clients.connections.put_back(connection);
         }
         if self.replication.leadership.is_single_leader() && !connection.is_tunnelled() {
@@ -107,6 +108,9 @@ impl Core {
     /// Returns a connection to the table, and schedules its pending commands, replies or close.
     pub(crate) fn reschedule_connection(&mut self, mut connection: Box<Connection>) {
         let conn = connection.id;
+        if connection.departure == Departure::AtBoundary {
+            connection.cut_at_boundary(self.context.settings.shared_bytes_min);
+        }
         let has_input = !connection.query.is_empty() && !connection.closing;
         let has_commands = has_input && connection.may_run() && !connection.needs_bytes;
         self.update_receive_pause(&mut connection, has_commands);
@@ -379,6 +383,9 @@ impl Core {
             return self.on_upstream_ended(conn);
         };
         connection.ended = true;
+        if connection.departure == Departure::Lingering {
+            connection.departure = Departure::Stays;
+        }
         match connection.waiting {
             Waiting::Nodes(ref wait) if !wait.is_for_others() => {}
             Waiting::Pause { .. } if self.context.pause.ends_ns().is_none() => {}

@@ -4,6 +4,7 @@ use base::machine::io::{ConnId, Output};
 use engine::reply::Protocol;
 
 use crate::clients::note_sending;
+use crate::connection::departure::Departure;
 use crate::core::Core;
 
 /// A smaller reply is not worth measuring the client's memory for, as that is done after the send.
@@ -77,6 +78,8 @@ impl Core {
                     connection.replies.begin().0.extend_from_slice(text);
                     self.send_reply(conn);
                 }
+                None if connection.departure == Departure::Cut => self.begin_lingering(conn),
+                None if connection.departure == Departure::Lingering => {}
                 None => self.close_connection(conn),
             }
         } else if connection.replies.is_empty()

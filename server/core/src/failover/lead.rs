@@ -112,10 +112,7 @@ impl Core {
         self.disconnect_subscribers();
         self.close_dropped_connections();
         self.clients.connections.iter_mut().for_each(|c| c.expects_leader = true);
-        match self.replication.handover.stops() {
-            true => self.unblock_for_shutdown(),
-            false => self.move_blocked_to_leader(),
-        }
+        self.move_blocked_to_leader();
         self.clients.connections.forget_departed();
         self.replication.revert_to_follower(
             &mut self.context,
@@ -227,31 +224,6 @@ impl Core {
                 connection.watch_lost = true;
             }
             self.reschedule_connection(connection);
-        }
-    }
-
-    /// After a hand-over for shutdown, disconnects the clients that are blocked on keys or in WAIT,
-    /// or that watch keys, since they need the new leader. Other clients stay connected for now.
-    pub(super) fn unblock_for_shutdown(&mut self) {
-        let (mut blocked, mut watching): (Vec<ConnId>, Vec<ConnId>) = Default::default();
-        for connection in
-            self.clients.connections.iter().filter(|connection| !connection.is_tunnelled())
-        {
-            match &connection.waiting {
-                Waiting::Key(_) | Waiting::Nodes(_) => blocked.push(connection.id),
-                _ if !connection.watched.is_empty() => watching.push(connection.id),
-                _ => {}
-            }
-        }
-        for conn in blocked {
-            self.unblock_with_reply(conn, Some(UNBLOCKED));
-            if let Some(connection) = self.clients.connections.get_mut(conn) {
-                connection.closing = true;
-            }
-            self.clients.mark_dirty(conn);
-        }
-        for conn in watching {
-            self.close_connection(conn);
         }
     }
 

@@ -7,8 +7,10 @@
 //! - `doubt`: a follower keeps the writes that were in flight when the leader was lost.
 //! - `fence`: the follower finds their outcomes in the log, and learns when the last has arrived.
 //! - `deposition`: a deposed leader does the same for its own clients.
+//! - `client_drain`: a node closes its clients' connections before planned work.
 
 mod barrier;
+mod client_drain;
 pub(crate) mod deposition;
 pub(crate) mod doubt;
 mod fence;

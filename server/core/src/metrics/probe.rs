@@ -9,6 +9,9 @@ pub struct Probe {
 }
 
 pub enum ProbeRequest {
+    /// Whether the core responds. Answered with [`ProbeResponse::Readiness`].
+    Liveness,
+    /// Only a load balancer is taken to ask this, so a client drain waits after it.
     Readiness,
     /// Whether the node has caught up. Answered with [`ProbeResponse::Readiness`].
     Synced,

@@ -307,9 +307,8 @@ impl Core {
                 replication.system.wake_by(0);
             }
             CoreRequest::UsersSaved(_) => {}
-            CoreRequest::Shutdown { at_once } => {
-                crate::backup::final_cut::on_shutdown_request(self, *at_once)
-            }
+            CoreRequest::Shutdown { at_once } => self.on_stop_request(*at_once),
+            CoreRequest::ClientDrain(is_on) => context.set_client_drain(*is_on),
             CoreRequest::Failover(request) => replication.obey_failover(context, *request),
             CoreRequest::ResetStats => self.reset_stats(),
             CoreRequest::Unpause => self.end_pause(),
@@ -326,12 +325,17 @@ impl Core {
         }
     }
 
-    /// Answers a request from the metrics port. Changes nothing, and is not counted as a command.
+    /// Answers a request from the metrics port. It is not counted as a command.
     #[cold]
     pub(crate) fn on_probe(&mut self, Probe { asked: query, reply }: Probe) {
+        let why_not_ready = self.replication.why_not_ready(&self.context);
+        if matches!(query, ProbeRequest::Readiness) && why_not_ready.is_none() {
+            self.context.client_drain.ready_ns = Some(self.context.now.mono_ns);
+        }
         let Core { context, store, replication, pubsub, .. } = &*self;
         reply(match query {
-            ProbeRequest::Readiness => ProbeResponse::Readiness(replication.why_not_ready(context)),
+            ProbeRequest::Liveness => ProbeResponse::Readiness(None),
+            ProbeRequest::Readiness => ProbeResponse::Readiness(why_not_ready),
             ProbeRequest::Synced => ProbeResponse::Readiness(replication.why_not_synced(context)),
             ProbeRequest::Snapshot => ProbeResponse::Snapshot(Box::new(self.stats_snapshot())),
             ProbeRequest::Info(sum) => {

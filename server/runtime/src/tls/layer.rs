@@ -367,6 +367,12 @@ impl<M: Machine> Layer<M> {
         let conn = match output {
             Output::Send { conn, .. } | Output::SendSpliced { conn, .. } => conn,
             Output::Close { conn } => conn,
+            Output::EndSend { conn } => {
+                let Some(tls_conn) = self.connections.get(conn) else { return Some(output) };
+                tls_conn.end_send();
+                self.layer_outputs.push(output);
+                return tls_conn.next_send();
+            }
             Output::HandOver { conn, ref bytes, .. } if self.connections.get(conn).is_some() => {
                 let client_id = MovedClient::decode(bytes).map(|(client_id, _)| client_id);
                 let tls_conn = self.connections.0[conn.index as usize].take();

@@ -172,6 +172,11 @@ impl Wire {
         Some(std::mem::take(&mut self.plain).buffer)
     }
 
+    /// Queues `close_notify`, and goes on receiving. No plaintext may be pending.
+    pub(crate) fn end_send(&mut self) {
+        self.session.close(&mut self.ciphertext);
+    }
+
     /// Replaces the pending plaintext with an alert or `close_notify`.
     pub(crate) fn shut(&mut self) {
         self.plain = Spliced::default();

@@ -255,9 +255,9 @@ fn push_in_pipelines(
     (acknowledged, 0)
 }
 
-/// A stopping node refuses commands that follow a forwarded one, and keeps the replies in order.
+/// A stopping node goes on forwarding, and keeps the replies in order.
 #[test]
-fn refusals_of_a_node_that_stops_overtake_nothing() {
+fn node_that_stops_answers_the_commands_in_flight() {
     let (cluster, leader, follower) = start();
     let server = cluster.servers[follower].as_ref().unwrap();
     let mut here = client(&cluster, follower);
@@ -271,13 +271,9 @@ fn refusals_of_a_node_that_stops_overtake_nothing() {
     await_that("new clients are refused", refuses);
     here.send(&["GET", "k"]).unwrap();
     assert_eq!(operator.run("CLIENT UNPAUSE").unwrap(), Value::ok());
-    match here.read() {
-        Ok(reply) => assert_eq!(reply, Value::ok()),
-        Err(_) => return, // It is closed: nothing was said wrong.
-    }
-    match here.read() {
-        Ok(Value::Error(text)) => assert!(text.starts_with("READONLY "), "{text}"),
-        Ok(reply) => panic!("{reply:?}"),
-        Err(_) => {}
+    // A busy machine may delay the replies until the node has ended the paused wait.
+    if let Ok(reply) = here.read() {
+        assert_eq!(reply, Value::ok());
+        assert!(here.read().ok().is_none_or(|reply| reply == Value::bulk("2")));
     }
 }

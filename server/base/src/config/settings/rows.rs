@@ -154,6 +154,14 @@ static CLIENTS: &[Setting] = &[
     )
     .changes_everywhere(),
     Setting::new(
+        "drain-wait-ms",
+        "MS",
+        "Time that a load balancer needs to notice that `/readyz` fails, before clients are closed",
+        |c| c.drain_wait_ms.to_string(),
+        Text(|c, v| put(&mut c.drain_wait_ms, number(v, 0, 300_000))),
+    )
+    .changes_everywhere(),
+    Setting::new(
         "tcp-keepalive",
         "SECONDS",
         "Interval between TCP keepalive probes; 0: none",

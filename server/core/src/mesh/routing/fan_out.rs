@@ -81,6 +81,8 @@ pub enum CoreRequest {
         all: bool,
     },
     Unpause,
+    /// CLIENT DRAIN ON or OFF.
+    ClientDrain(bool),
     Slowlog {
         count: usize,
     },

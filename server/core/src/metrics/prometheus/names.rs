@@ -135,6 +135,7 @@ pub(super) const STATES: &[(&str, &str, &str)] = &[
         "restart_obstacle",
         "none encryption_key configuration damaged_files",
     ),
+    ("quoring_client_drain", "client_drain", "none running done"),
     ("rdb_last_bgsave_status", "checkpoint_status", "ok err"),
     ("archive_status", "archive_status", "ok failing awaits_base"),
     ("standby_role", "standby_role", "primary standby sealed"),

@@ -13,6 +13,7 @@ use super::limits::{
 };
 use super::{Health, PeerHealth};
 use crate::context::Context;
+use crate::context::client_drain::Stop;
 use crate::mesh::kinds::HEALTH;
 use crate::mesh::members::SyncState;
 use crate::replica::Replication;
@@ -24,7 +25,7 @@ impl Replication {
         if !context.is_coordinator() {
             return None;
         }
-        if context.lifecycle.is_draining() || self.handover.stops() {
+        if context.lifecycle.is_draining() || context.client_drain.stop != Stop::NotAsked {
             return Some("this node is stopping");
         }
         if !context.config.has_port_for_nodes() {

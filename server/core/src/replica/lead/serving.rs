@@ -16,6 +16,7 @@ use replication::group::{NodeId, Role};
 use super::Serving;
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::context::client_drain::{DrainStage, Stop};
 use crate::mesh::lead::Lead;
 use crate::mesh::members::ExclusionReason;
 use crate::mesh::routing::forward::ForwardedHead;
@@ -82,7 +83,7 @@ impl Replication {
 
     /// Why clients are not served at this node now, if they are not.
     pub(crate) fn why_not_ready(&self, context: &Context) -> Option<&'static str> {
-        if context.lifecycle.is_draining() {
+        if context.lifecycle.is_draining() || context.client_drain.stop != Stop::NotAsked {
             return Some("this node stops");
         }
         if let Some(reason) = self.membership.exclusion {
@@ -90,6 +91,9 @@ impl Replication {
         }
         if self.membership.is_removed {
             return Some(RefusalKind::Removed.text());
+        }
+        if context.client_drain.stage() != DrainStage::None {
+            return Some("this node's clients are drained, until quoring-ctl undrain");
         }
         if context.system.is_sealed {
             return Some("this database is sealed, because another has replaced it");
@@ -147,34 +151,13 @@ impl Replication {
         }
     }
 
-    /// The error, if any, for a command at a stopping follower, whose clients must go elsewhere.
-    pub(crate) fn follower_error(
-        &self,
-        connection: &Connection,
-        spec: &CommandSpec,
-    ) -> Option<String> {
-        let Serving::AsReplica(leader) = self.leadership.serving() else { return None };
+    /// The error, if any, for a command at a node that is out of the cluster.
+    pub(crate) fn exclusion_error_for(&self, spec: &CommandSpec) -> Option<&'static str> {
         let needs_cluster = matches!(spec.run, Run::Engine(_) | Run::Server(ServerCommand::Nodes))
             || spec.needs_primary();
-        if self.membership.is_excluded() && needs_cluster {
-            return Some(self.membership.exclusion_error().into());
-        }
-        if spec.has(WRITE) {
-            return Some(READ_ONLY.into());
-        }
-        if !spec.needs_primary() || connection.reads_replica || Fault::FollowerAnswers.is_injected()
-        {
-            return None;
-        }
-        Some(match leader {
-            Some(NodeId(node)) => format!(
-                "READONLY This node follows node {node}. Ask that one, or send READONLY first to \
-                 read what this one has"
-            ),
-            None => "READONLY This node knows of no leader. Send READONLY first to read what it \
-                     has"
-            .into(),
-        })
+        let is_follower = matches!(self.leadership.serving(), Serving::AsReplica(_));
+        (self.membership.is_excluded() && is_follower && needs_cluster)
+            .then(|| self.membership.exclusion_error())
     }
 
     /// Whether a client has reached this node at a replica port, with per-shard leaders.

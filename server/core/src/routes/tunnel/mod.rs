@@ -79,9 +79,7 @@ impl Core {
         if let Some(text) = moved.as_ref().filter(|_| Fault::MovedUnnoted.is_injected()) {
             return connection.behind_tunnel(|c| c.reply(|reply| reply.error(text)));
         }
-        let is_leaving =
-            self.replication.handover.stops() || self.replication.membership.is_excluded();
-        let refusal = || is_leaving.then(|| self.replication.follower_error(connection, spec))?;
+        let refusal = || self.replication.exclusion_error_for(spec).map(String::from);
         if let Some(text) = moved.or_else(refusal) {
             self.context.measures.calls.reject(spec);
             return self.reject_command(connection, args, text.into_bytes().into());

@@ -1,0 +1,90 @@
+//! The progress of a client drain on one core. `failover::client_drain` closes the connections.
+
+use std::sync::atomic::Ordering;
+
+use base::limits::BALANCER_PROBE_NS_MAX;
+
+use super::Context;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum DrainStage {
+    #[default]
+    None,
+    /// The node is unready, and serves all clients.
+    AwaitsBalancer,
+    /// The connections that existed at this time are closed one by one.
+    Closing { since_ns: u64 },
+    /// This core has closed them.
+    Done,
+}
+
+#[derive(Default)]
+pub(crate) struct ClientDrain {
+    stage: DrainStage,
+    /// When `/readyz` last passed.
+    pub(crate) ready_ns: Option<u64>,
+    /// Until this time a load balancer may send new clients.
+    pub(crate) balancer_until_ns: u64,
+    pub(crate) stop: Stop,
+    pub(crate) refuses_clients: bool,
+    pub(crate) wake_ns: Option<u64>,
+}
+
+/// The stop that follows the drain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Stop {
+    #[default]
+    NotAsked,
+    AwaitsDrain,
+    Begun,
+}
+
+impl ClientDrain {
+    pub(crate) fn stage(&self) -> DrainStage {
+        self.stage
+    }
+}
+
+impl Context {
+    /// Fails the readiness check, and schedules the closing of this core's clients.
+    pub(crate) fn begin_client_drain(&mut self) {
+        let (drain, now_ns) = (&mut self.client_drain, self.now.mono_ns);
+        if drain.ready_ns.take().is_some_and(|at_ns| now_ns < at_ns + BALANCER_PROBE_NS_MAX) {
+            drain.balancer_until_ns = now_ns + self.config.drain_wait_ms * 1_000_000;
+        }
+        self.enter_drain_stage(DrainStage::AwaitsBalancer);
+    }
+
+    /// CLIENT DRAIN. It has no effect on a node that stops.
+    pub(crate) fn set_client_drain(&mut self, is_on: bool) {
+        match self.client_drain.stop {
+            Stop::NotAsked if is_on => self.begin_client_drain(),
+            Stop::NotAsked => self.enter_drain_stage(DrainStage::None),
+            Stop::AwaitsDrain | Stop::Begun => {}
+        }
+    }
+
+    pub(crate) fn enter_drain_stage(&mut self, stage: DrainStage) {
+        if std::mem::replace(&mut self.client_drain.stage, stage) == DrainStage::Done {
+            self.shared.client_counts.drained_cores.fetch_sub(1, Ordering::Relaxed);
+        }
+        if stage == DrainStage::Done {
+            self.shared.client_counts.drained_cores.fetch_add(1, Ordering::Relaxed);
+        }
+        self.client_drain.wake_ns = Some(self.now.mono_ns);
+    }
+
+    /// Whether all cores of the node have closed their clients.
+    pub(crate) fn has_drained_clients(&self) -> bool {
+        self.shared.client_counts.drained_cores.load(Ordering::Relaxed) == self.config.cores
+    }
+
+    /// `quoring_client_drain` of INFO.
+    pub(crate) fn client_drain_state(&self) -> &'static str {
+        match self.client_drain.stage {
+            DrainStage::None => "none",
+            _ if self.has_drained_clients() => "done",
+            _ => "running",
+        }
+    }
+}
