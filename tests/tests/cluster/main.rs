@@ -6,6 +6,7 @@ mod archives;
 mod capacity;
 mod catchup;
 mod checkpoints;
+mod client_drain;
 mod copies;
 mod core_ports;
 mod cores;

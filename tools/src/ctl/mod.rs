@@ -6,6 +6,7 @@
 //! - [`nodes`]: membership. [`token`]: rotates the cluster token.
 //! - [`plan`]: sets up a secure cluster.
 //! - [`can_stop`]: whether the cluster tolerates the loss of a node.
+//! - [`client_drain`]: moves a node's clients away.
 //! - [`shards`]: spread leaders and shard moves. [`masters`]: each slot's leader.
 //! - [`grow`]: converts a standalone server to a cluster. [`split`]: adds shards.
 //! - [`import`]: loads RDB and AOF files. [`export`]: writes an RDB file.
@@ -29,6 +30,7 @@ pub mod can_stop;
 mod capacity;
 pub mod changes;
 pub mod client;
+pub mod client_drain;
 pub mod cluster;
 pub mod console;
 pub mod delete;

@@ -12,12 +12,13 @@ use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches, Parser, S
 use groups::{ArchiveAction, ShardAction};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tools::ctl::encryption::KeyFlags;
+use tools::ctl::members::Addresses;
 use tools::ctl::plan::profile::{self, Scope};
 use tools::ctl::server_flags::ServerFlags;
 use tools::ctl::shards::{self, WaitFlags};
 use tools::ctl::{
-    console, delete, dev, doctor, encryption, events, export, grow, import, log, migrate, nodes,
-    plan, promote, rescue, restore, rotate, status, token, undo_flush, verify,
+    client_drain, console, delete, dev, doctor, encryption, events, export, grow, import, log,
+    migrate, nodes, plan, promote, rescue, restore, rotate, status, token, undo_flush, verify,
 };
 
 #[global_allocator]
@@ -191,15 +192,22 @@ enum Action {
     Drain {
         /// The node's number or name
         node: String,
+        /// Also make the node unready, and close its clients' connections when they are idle
+        #[arg(long)]
+        clients: bool,
+        #[command(flatten)]
+        addresses: Addresses,
         #[command(flatten)]
         wait: WaitFlags,
         #[command(flatten)]
         at: ServerFlags,
     },
-    /// Allow a drained node to become leader again
+    /// Allow a drained node to become leader again, and make it ready for clients
     Undrain {
         /// The node's number or name
         node: String,
+        #[command(flatten)]
+        addresses: Addresses,
         #[command(flatten)]
         at: ServerFlags,
     },
@@ -463,14 +471,23 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::AddNode => nodes::say_how_to_add(out),
         Action::RemoveNode { node, wait, at } => {
             let server = at.server()?;
-            nodes::remove(&server, nodes::resolve(&server, &node)?, wait, out)
+            let node = nodes::resolve(&server, &node)?;
+            client_drain::before(&server, node, wait, out, |out| {
+                nodes::remove(&server, node, wait, out)
+            })
         }
         Action::CanStop { options, at } => tools::ctl::can_stop::run(&options, &at.server()?, out),
-        Action::Drain { node, wait, at } => {
-            at.server().and_then(|it| nodes::drain(&it, nodes::resolve(&it, &node)?, wait, out))
+        Action::Drain { node, clients, addresses, wait, at } => {
+            let server = at.server()?;
+            let node = nodes::resolve(&server, &node)?;
+            Ok(nodes::drain(&server, node, wait, out)?
+                && (!clients || client_drain::drain(&server, &addresses, node, wait, out)?))
         }
-        Action::Undrain { node, at } => {
-            at.server().and_then(|it| nodes::undrain(&it, nodes::resolve(&it, &node)?, out))
+        Action::Undrain { node, addresses, at } => {
+            let server = at.server()?;
+            let node = nodes::resolve(&server, &node)?;
+            client_drain::undrain(&server, &addresses, node, out)?;
+            nodes::undrain(&server, node, out)
         }
         Action::Shard(action) => action.run(out),
         Action::Split { options, at } => tools::ctl::split::split(&options, &at.server()?, out),

@@ -26,10 +26,11 @@ use crate::ctl::client::{Link, Server};
 use crate::ctl::operator::{confirm, hint_at_interrupt, require_consent};
 use crate::ctl::unfinished;
 
-/// What on-call staff may do: look at the cluster, and move leadership. They can read no key
-/// of an application.
+/// What on-call staff may do: look at the cluster, and drain a node. They can read no key of an
+/// application.
 const ON_CALL_RIGHTS: &str = "+ping +info +readonly +slowlog|get +nodes|list +nodes|shards \
-                              +nodes|settings +nodes|events +nodes|drain +nodes|undrain";
+                              +nodes|settings +nodes|events +nodes|drain +nodes|undrain \
+                              +client|drain";
 
 #[derive(clap::Args)]
 pub struct Options {
