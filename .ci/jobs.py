@@ -224,7 +224,7 @@ SOAK = [
     scripted("clients of Valkey", SERVER, 600),
     *(
         Job(f"platform: {it}", SCENARIO, f"timeout 5400 tests/platforms/run {it} {BIN}", FOR_SOAK)
-        for it in ("setup", "image", "package", "arm")
+        for it in ("setup", "balancer", "image", "package", "arm")
     ),
     Job(
         "release files",
