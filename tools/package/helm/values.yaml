@@ -94,5 +94,5 @@ podSecurityContext:
 minReadySeconds: 10
 # A stopping pod serves this long, until the service has withdrawn it.
 preStopSeconds: 5
-# A shutdown may write checkpoints.
+# Covers that time, up to 5 s in which the pod closes its clients' connections, and checkpoints.
 terminationGracePeriodSeconds: 600
