@@ -23,8 +23,9 @@
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
 //! - The tests `transfers`, `takeovers`, `full_disks`, `stops`, `handovers`, `joins`, `pauses`,
-//!   `scans`, `publications`, `exactly_once`, `listeners` and `damaged_values` script scenarios that
-//!   random seeds rarely reach, some with the clients of `scripted`. `bounds` tests limits.
+//!   `scans`, `publications`, `exactly_once`, `listeners`, `client_drains` and `damaged_values`
+//!   script scenarios that random seeds rarely reach, some with the clients of `scripted`.
+//!   `bounds` tests limits.
 
 pub(crate) mod archive_slips;
 pub mod archives;
@@ -86,6 +87,8 @@ pub mod world;
 
 #[cfg(test)]
 mod bounds;
+#[cfg(test)]
+mod client_drains;
 #[cfg(test)]
 mod damaged_values;
 mod founder;

@@ -169,7 +169,10 @@ impl World {
                 self.on_client_bytes(client, wire, &bytes)?;
             }
             // Servers half-close only peer connections.
-            (End::Client(_), Parcel::Ended) => {}
+            (End::Client(client), Parcel::Ended) => {
+                self.close_end(wire, 0);
+                self.on_client_dropped(client, wire);
+            }
             (End::Client(client), Parcel::Gone) => self.on_client_dropped(client, wire),
             (End::Node { machine, conn, .. }, Parcel::Bytes(bytes)) => {
                 self.add_for(machine, conn, QueuedInput::Received(conn, bytes));

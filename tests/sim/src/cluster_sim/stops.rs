@@ -26,6 +26,8 @@ fn stop_without_successor(seed: u64) -> Result<(), String> {
     world.run_for(1_500 * MS)?;
     world.left = 0;
     world.run_for(500 * MS)?;
+    // A drain of these clients would delay the stop until the keys have expired.
+    (0..world.clients.len()).for_each(|client| world.drop_client(client));
     let leader_machine = leader(&world);
     let keys: Vec<String> = (0..KEYS).map(|key| format!("key{key}")).collect();
     let sets = keys.iter().map(|key| ["SET", key, "value", "PX", TTL_MS]);

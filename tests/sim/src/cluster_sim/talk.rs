@@ -540,13 +540,9 @@ fn think_ns(rng: &mut Rng) -> u64 {
     rng.below(max_ns)
 }
 
-/// The machine named by `READONLY This node follows node 2. …` or `MOVED 7 host:2`.
+/// The machine named by `MOVED 7 host:2`.
 pub(super) fn redirect_target(text: &str) -> Option<usize> {
-    let (_, rest) = if text.starts_with("MOVED ") {
-        text.rsplit_once(':')?
-    } else {
-        text.split_once("follows node ")?
-    };
+    let (_, rest) = text.strip_prefix("MOVED ")?.rsplit_once(':')?;
     let number: usize = rest.split(['.', ' ']).next()?.parse().ok()?;
     (number % usize::from(PORT_STEP)).checked_sub(1)
 }
