@@ -2,6 +2,7 @@
 //! tunnel is the connection by which a follower proxies the client to the leader.
 
 mod affinity;
+mod cut;
 pub(crate) mod departure;
 pub mod filter;
 mod held_messages;

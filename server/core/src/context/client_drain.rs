@@ -1,49 +1,11 @@
-//! The progress of a client drain on one core. `failover::client_drain` closes the connections.
+//! Begins and ends a client drain on one core. `failover::client_drain` closes the connections.
 
 use std::sync::atomic::Ordering;
 
 use base::limits::BALANCER_PROBE_NS_MAX;
 
 use super::Context;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum DrainStage {
-    #[default]
-    None,
-    /// The node is unready, and serves all clients.
-    AwaitsBalancer,
-    /// The connections that existed at this time are closed one by one.
-    Closing { since_ns: u64 },
-    /// This core has closed them.
-    Done,
-}
-
-#[derive(Default)]
-pub(crate) struct ClientDrain {
-    stage: DrainStage,
-    /// When `/readyz` last passed.
-    pub(crate) ready_ns: Option<u64>,
-    /// Until this time a load balancer may send new clients.
-    pub(crate) balancer_until_ns: u64,
-    pub(crate) stop: Stop,
-    pub(crate) refuses_clients: bool,
-    pub(crate) wake_ns: Option<u64>,
-}
-
-/// The stop that follows the drain.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Stop {
-    #[default]
-    NotAsked,
-    AwaitsDrain,
-    Begun,
-}
-
-impl ClientDrain {
-    pub(crate) fn stage(&self) -> DrainStage {
-        self.stage
-    }
-}
+use super::lifecycle::{DrainStage, Stop};
 
 impl Context {
     /// Fails the readiness check, and schedules the closing of this core's clients.

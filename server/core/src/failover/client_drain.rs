@@ -14,7 +14,7 @@ use faults::Fault;
 use crate::connection::Connection;
 use crate::connection::departure::Departure;
 use crate::connection::waiting::Waiting;
-use crate::context::client_drain::{DrainStage, Stop};
+use crate::context::lifecycle::{DrainStage, Stop};
 use crate::core::Core;
 use crate::replica::leadership::Mode;
 

@@ -13,7 +13,7 @@ use super::limits::{
 };
 use super::{Health, PeerHealth};
 use crate::context::Context;
-use crate::context::client_drain::Stop;
+use crate::context::lifecycle::Stop;
 use crate::mesh::kinds::HEALTH;
 use crate::mesh::members::SyncState;
 use crate::replica::Replication;

@@ -16,7 +16,7 @@ use replication::group::{NodeId, Role};
 use super::Serving;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::context::client_drain::{DrainStage, Stop};
+use crate::context::lifecycle::{DrainStage, Stop};
 use crate::mesh::lead::Lead;
 use crate::mesh::members::ExclusionReason;
 use crate::mesh::routing::forward::ForwardedHead;
