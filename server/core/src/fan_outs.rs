@@ -8,10 +8,10 @@ use base::acl::user::User;
 use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
 
-use crate::admin::presented_role::PresentedRole;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::Connection;
 use crate::connection::listener::Tracking;
+use crate::connection::presented_role::PresentedRole;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
 use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse};

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use engine::args::Args;
 
-use super::presented_role::PresentedRole;
 use super::replication::info_replication;
 use super::save::info_checkpoints;
 use crate::connection::Connection;
+use crate::connection::presented_role::PresentedRole;
 use crate::connection::subscriptions::Kind;
 use crate::context::Context;
 use crate::fan_outs::{FanOuts, ReplyKind};

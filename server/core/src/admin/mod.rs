@@ -6,8 +6,7 @@
 //! - [`session`]: PING, SELECT. [`hello`]. [`transaction`]: MULTI, WATCH. [`wait`]: WAIT.
 //! - [`login`]: AUTH. [`permissions`]: ACL checks. [`acl_command`]. [`users`].
 //! - [`client`], with [`pause`]. [`config_command`]. [`command_command`], with [`docs`].
-//! - [`info`], with [`replication`] and [`presented_role`].
-//! - [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
+//! - [`info`], with [`replication`]. [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
 //! - [`cluster`], [`sentinel`]: discovery of the leader by clients.
 //! - [`nodes`], with [`shards`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`]. [`migrate`].
 //! - [`hotkeys`]. [`node_token`], [`encryption`]: rotation of secrets.
@@ -41,7 +40,6 @@ pub(crate) mod node_token;
 pub mod nodes;
 pub mod pause;
 pub mod permissions;
-pub mod presented_role;
 pub mod replication;
 pub mod save;
 pub mod sentinel;

@@ -11,10 +11,12 @@ pub mod listener;
 pub mod login;
 pub(crate) mod order;
 pub mod pieces;
+pub mod presented_role;
 pub(crate) mod publication;
 pub mod query;
 pub mod replies;
 mod reply_check;
+mod reply_mode;
 pub(crate) mod session;
 pub(crate) mod subscriptions;
 pub mod timeout;
@@ -44,33 +46,13 @@ use query::QueryBuffer;
 use replication::group::NodeId;
 use replies::Replies;
 use reply_check::ReplyCheck;
+pub use reply_mode::ReplyMode;
 use subscriptions::{Kind, Subscriptions};
 pub(crate) use transaction::CostClass;
 pub use transaction::Transaction;
 use tunnel::{Tunnel, TunnelWait};
 use waiting::Waiting;
 use watched::Watched;
-
-/// What CLIENT REPLY asked for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReplyMode {
-    #[default]
-    On,
-    Off,
-    /// Off for the next command only.
-    SkipNext,
-    /// Off for the command that runs now.
-    Skipping,
-}
-
-impl ReplyMode {
-    /// The mode that this argument of CLIENT REPLY asks for.
-    pub(crate) fn parse(word: &[u8]) -> Option<ReplyMode> {
-        let modes = [("on", ReplyMode::On), ("off", ReplyMode::Off), ("skip", ReplyMode::SkipNext)];
-        let mut modes = modes.into_iter();
-        modes.find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())).map(|(_, mode)| mode)
-    }
-}
 
 /// The options of REPLCONF, and the transfer that SYNC began.
 #[derive(Debug, Default)]
@@ -373,8 +355,8 @@ impl Connection {
             || self.replies.ends_in_transaction() && self.awaits_muted_exec()
     }
 
-    /// Whether an EXEC with CLIENT REPLY is under way. Redisson 3 loses its reply unless that arrives
-    /// together with the last QUEUED.
+    /// Whether an EXEC with CLIENT REPLY is under way. Redisson 3 loses its reply unless that
+    /// arrives together with the last QUEUED.
     #[cold]
     fn awaits_muted_exec(&self) -> bool {
         let mutes = |it: &Transaction| it.specs.iter().any(|spec| spec.has(SETS_REPLY_MODE));

@@ -7,8 +7,8 @@ use harness::Server;
 
 use super::{WAIT_MAX, start};
 
-/// Commands, and the lines that Redis 8.8 sends for them, without `+QUEUED`. The first is Redisson's
-/// atomic batch with `skipResult`. `ON`, `OFF` and `SKIP` stand for CLIENT REPLY.
+/// Commands, and the lines that Redis 8.8 sends for them, without `+QUEUED`. The first is
+/// Redisson's atomic batch with `skipResult`. `ON`, `OFF` and `SKIP` stand for CLIENT REPLY.
 const CASES: &[(&str, &str)] = &[
     ("MULTI;INCR K;OFF;EXEC;ON", "+OK *2 :1 +OK"),
     ("MULTI;INCR K;OFF;INCR K;EXEC;INCR K;ON", "+OK *3 :1 +OK"),

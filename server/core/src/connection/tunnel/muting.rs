@@ -8,15 +8,14 @@ use engine::args::OwnedArgs;
 use engine::command::spec::flag::SETS_REPLY_MODE;
 use engine::command::table::find_command;
 
-use super::queue::write_transaction;
-use crate::connection::ReplyMode;
+use crate::connection::reply_mode::ReplyMode;
 
 #[derive(Debug)]
 pub(crate) struct Muting {
     /// The position of each CLIENT REPLY, ascending, and the mode that it asks for.
     requests: Vec<(usize, ReplyMode)>,
     /// The transaction as the client has sent it, in case this node becomes the leader.
-    pub(super) original: Vec<u8>,
+    pub(super) original: Vec<OwnedArgs>,
 }
 
 impl Muting {
@@ -28,16 +27,12 @@ impl Muting {
             Some((position, ReplyMode::parse(args.at(2))?))
         };
         let requests = Vec::from_iter(commands.iter().enumerate().filter_map(request));
-        let mut original = Vec::new();
-        (!requests.is_empty()).then(|| {
-            write_transaction(&mut original, commands);
-            Box::new(Muting { requests, original })
-        })
+        (!requests.is_empty()).then(|| Box::new(Muting { requests, original: commands.to_vec() }))
     }
 
     /// The commands to send to the leader.
-    pub(crate) fn unmuted(&self, commands: &[OwnedArgs]) -> Vec<OwnedArgs> {
-        let mut commands = commands.to_vec();
+    pub(crate) fn unmuted(&self) -> Vec<OwnedArgs> {
+        let mut commands = self.original.clone();
         for (position, _) in &self.requests {
             commands[*position] = OwnedArgs::from_words([&b"CLIENT"[..], b"REPLY", b"ON"]);
         }

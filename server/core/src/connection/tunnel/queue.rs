@@ -553,7 +553,8 @@ impl Queue {
             let text = &self.buffer[start..start + item.bytes];
             start += item.bytes;
             if let Some(muting) = &item.muting {
-                let original = &muting.original;
+                let mut original = Vec::new();
+                write_transaction(&mut original, &muting.original);
                 let (hidden, exec) = original.split_at(original.len() - visible_tail_bytes(item));
                 out.extend_from_slice(&text[..item.session_bytes]);
                 write_mode(&mut out, false);

@@ -5,7 +5,7 @@ use memchr::memchr;
 
 use super::muting::Muting;
 use super::scanner::Scanner;
-use crate::connection::ReplyMode;
+use crate::connection::reply_mode::ReplyMode;
 
 #[derive(Debug, Default)]
 pub(super) struct ReplyResults {

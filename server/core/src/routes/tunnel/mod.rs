@@ -293,7 +293,7 @@ impl Core {
         let harmless = specs().all(is_repeatable);
         let muting =
             specs().any(|it| it.has(SETS_REPLY_MODE)).then(|| Muting::of(commands)).flatten();
-        let unmuted = muting.as_ref().map(|it| it.unmuted(commands));
+        let unmuted = muting.as_deref().map(Muting::unmuted);
         let proxied = ProxiedCommand {
             kind: Kind::Exec,
             silent: connection.is_silent(),

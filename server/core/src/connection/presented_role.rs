@@ -1,5 +1,5 @@
 //! The role that INFO shows to a client (ADR 128). A follower takes writes, but some libraries send
-//! none to a replica, while others need exactly one master. ROLE and the metrics keep the true role.
+//! none to a replica, while others need exactly one master. ROLE always has the true role.
 
 use base::config::discovery::Discovery;
 use engine::args::Args;
