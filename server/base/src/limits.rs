@@ -386,7 +386,8 @@ pub const RESUBSCRIBE_QUIET_NS_MIN: u64 = 500_000_000;
 pub const RESUBSCRIBE_PERIODS_MAX: u64 = 4;
 
 /// The recent messages that each node keeps for subscribers whose leader fails: a fifth of a second
-/// of the fastest publishers. With `maxmemory` it is at most a 64th of that, and at least the minimum.
+/// of the fastest publishers. With `maxmemory` it is at most a 64th of that, and at least the
+/// minimum.
 pub const MESSAGE_BACKLOG_BYTES_MAX: usize = 32 << 20;
 pub const MESSAGE_BACKLOG_BYTES_MIN: usize = 1 << 20;
 

@@ -25,6 +25,7 @@ use base::config::Config;
 use base::config::shared::node::NodeSettings;
 use base::directory::orders::{StorageOperation, VerifyOrder};
 use base::directory::public_id;
+use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::host::Host;
 use base::machine::io::{Now, Output};
 use base::machine::large::LargeWork;
@@ -145,6 +146,13 @@ impl Context {
     pub(crate) fn has_seamless_failover(&self) -> bool {
         self.shared.cluster_version.load(std::sync::atomic::Ordering::Relaxed)
             >= replication::version::Version::SEAMLESS_FAILOVER.0
+    }
+
+    /// How long a client waits for the outcome of its commands. Five election timeouts are more
+    /// than a failover with two elections takes.
+    pub(crate) fn doubt_ns_max(&self, has_election: bool) -> u64 {
+        let timeouts = if has_election { 5 } else { 3 };
+        TUNNEL_PRIMARY_NS_MAX.max(timeouts * self.config.election_timeout_ns())
     }
 
     pub(crate) fn is_node_busy(&self, node: Option<NodeId>) -> bool {

@@ -436,8 +436,8 @@ impl Core {
     }
 
     /// Closes a connection without sending its replies. If commands that have run may still publish
-    /// messages, the connection stays until they have, but runs and sends nothing more. A tunnel also
-    /// stays until its commands have ended, so that a fence can wait for their outcomes.
+    /// messages, the connection stays until they have, but runs and sends nothing more. A tunnel
+    /// also stays until its commands have ended, so that a fence can wait for their outcomes.
     pub(crate) fn close_connection(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else {
             return self.on_upstream_ended(conn);

@@ -2,7 +2,6 @@
 //! in flight. The log then shows which commands have run, and the follower resends the others
 //! (ADR 112). A command is in doubt until the log has shown its outcome.
 
-use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
 use faults::Fault;
 
@@ -22,15 +21,6 @@ use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::routes::tunnel::state::Tunnels;
 use crate::routes::tunnel::upstream::empty_cache;
-
-/// The election timeouts that a client waits for: more than a failover with two elections takes.
-const FAILOVER_TIMEOUTS: u64 = 5;
-
-/// How long a client waits for the outcome of its commands.
-pub(crate) fn doubt_ns_max(context: &Context, has_election: bool) -> u64 {
-    let timeouts = if has_election { FAILOVER_TIMEOUTS } else { 3 };
-    TUNNEL_PRIMARY_NS_MAX.max(timeouts * context.config.election_timeout_ns())
-}
 
 /// Counts and logs the disconnection of a client whose commands have an unknown outcome.
 pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection, cause: DoubtCause) {
@@ -190,7 +180,7 @@ impl Tunnels {
         let Some((since_ns, term)) = ledger.and_then(|it| Some((it.lost_ns?, it.term))) else {
             return;
         };
-        let wait_ns = doubt_ns_max(context, context.first_shard_term > term);
+        let wait_ns = context.doubt_ns_max(context.first_shard_term > term);
         match context.now.mono_ns < since_ns + wait_ns {
             true => self.wake_by(since_ns + wait_ns),
             false => self.give_up(context, waiting, connection, DoubtCause::Overdue),

@@ -3,8 +3,8 @@
 //!
 //! The coordinator asks the leader for a read point, called the fence, and names the lost tunnels.
 //! The leader closes those that it has, and answers once their commands have ended. If they led to
-//! an earlier leader, this one has every entry of theirs that will ever take effect. The tunnels are
-//! settled once all cores have applied the entries up to the fence.
+//! an earlier leader, this one has every entry of theirs that will ever take effect. The tunnels
+//! are settled once all cores have applied the entries up to the fence.
 //!
 //! Below cluster version 12 a fence names no tunnel, and settles only those of earlier terms.
 
@@ -15,7 +15,6 @@ use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
-use super::doubt::doubt_ns_max;
 use crate::connection::Connection;
 use crate::connection::tunnel::ledger::Ledger;
 use crate::connection::tunnel::outcome::{Outcome, sender_of, tag_of};
@@ -205,7 +204,7 @@ impl Core {
                 }
             }
             OutcomeMessage::Lost(first_id, began_ns) => {
-                let expires_ns = self.context.now.mono_ns + doubt_ns_max(&self.context, true);
+                let expires_ns = self.context.now.mono_ns + self.context.doubt_ns_max(true);
                 let first_query = fence.query_count + 1;
                 fence.lost.insert(first_id, LostTunnel { began_ns, first_query, expires_ns });
                 if fence.pending_cores == 0 {

@@ -22,6 +22,7 @@ use crate::replica::lead::Serving;
 use crate::replica::lead::barrier::Reason;
 use crate::replica::lead::handover::is_fully_decided;
 use crate::replica::shard::Replica;
+use crate::routes::tunnel::upstream::count_lost_subscriber;
 
 impl Core {
     /// Drives the Raft groups, whose records join this turn's log write.
@@ -196,7 +197,7 @@ impl Core {
         for conn in direct_clients.map(|connection| connection.id).collect::<Vec<ConnId>>() {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
             if !subscribers::move_to_leader(self, &mut connection) && !connection.closing {
-                subscribers::count_disconnect(&mut self.context, &connection);
+                count_lost_subscriber(&mut self.context, &connection);
                 connection.closing = true;
             }
             self.reschedule_connection(connection);

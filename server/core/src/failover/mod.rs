@@ -7,6 +7,7 @@
 //! - `doubt`: a follower keeps the writes that were in flight when the leader was lost.
 //! - `fence`: the follower finds their outcomes in the log, and learns when the last has arrived.
 //! - `deposition`: a deposed leader does the same for its own clients.
+//! - `messages`: Pub/Sub messages go through the log, so that subscribers outlast any leader.
 //! - `client_drain`: a node closes its clients' connections before planned work.
 
 mod barrier;
@@ -15,5 +16,6 @@ pub(crate) mod deposition;
 pub(crate) mod doubt;
 mod fence;
 pub mod lead;
+mod messages;
 mod outcomes;
 pub(crate) mod subscribers;

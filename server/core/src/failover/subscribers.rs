@@ -1,10 +1,10 @@
 //! Moves subscribers and tracking clients to the next leader (ADRs 103 and 126).
 //!
 //! In a hand-over, the old leader encodes each client's subscriptions as internal commands. The
-//! client's own node sends those to the new leader, which runs nothing else until they arrive, so no
-//! message is missed. `replica::lead::subscribers` decides when that wait ends.
+//! client's own node sends those to the new leader, which runs nothing else until they arrive, so
+//! no message is missed. `replica::lead::subscribers` decides when that wait ends.
 //!
-//! After any other change of leader, a subscriber gets what it has missed from `pubsub::log`.
+//! After any other change of leader, a subscriber gets what it has missed from `messages`.
 
 use base::limits::RESUBSCRIBED_NAMES_MAX;
 use base::machine::messages::Position;
@@ -21,13 +21,11 @@ use crate::connection::subscriptions::{Cursor, Kind};
 use crate::connection::tunnel::words::{
     AGAIN, ARRIVED, MOVED, RESUBSCRIBE, RESUME, TRACK, write_command,
 };
-use crate::context::Context;
 use crate::core::Core;
-use crate::metrics::counters::Counter;
 use crate::pubsub::deliver::write_publication;
 use crate::pubsub::pushes::write_invalidation;
 use crate::routes::tunnel::session::session_of;
-use crate::routes::tunnel::upstream::empty_cache;
+use crate::routes::tunnel::upstream::{count_lost_subscriber, empty_cache};
 
 /// The number of this core's subscribers that the next leader must wait for.
 pub(crate) fn count_movable(core: &Core) -> usize {
@@ -119,7 +117,7 @@ fn resubscribe(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
     let Core { context, store, pubsub, .. } = core;
     let kind = number(args, 2).and_then(|it| Kind::ALL.get(it as usize));
     let Some(&kind) = kind.filter(|_| is_awaited && args.len() > 4) else {
-        count_disconnect(context, connection);
+        count_lost_subscriber(context, connection);
         return connection.closing = true;
     };
     let since = context.shared.messages.now();
@@ -181,15 +179,6 @@ fn arrive(core: &mut Core, connection: &mut Connection) {
     if connection.is_tunnelled() {
         connection.replies.begin().0.extend_from_slice(ARRIVED);
     }
-}
-
-/// Counts and logs the disconnection of a client that may have missed messages.
-pub(crate) fn count_disconnect(context: &mut Context, connection: &Connection) {
-    context.counters.add(Counter::LostSubscribers, 1);
-    tracing::info!(
-        client = %connection.peer,
-        "subscriber disconnected: the leader has changed, and it may have missed messages"
-    );
 }
 
 fn is_movable(core: &Core, connection: &Connection) -> bool {

@@ -267,7 +267,8 @@ impl Message {
         ) || matches!(self, Message::ReadPoint(it) if it.moves_shards())
             // Commands must not resume before the subscriptions of other cores are known.
             || matches!(self, Message::Subscribers(_, it) if matches!(**it, SubscriberStep::Resume))
-            || matches!(self, Message::MessageLog(it) if matches!(**it, MessageLogStep::Resuming { .. }))
+            || matches!(self, Message::MessageLog(it)
+                if matches!(**it, MessageLogStep::Resuming { .. }))
     }
 }
 

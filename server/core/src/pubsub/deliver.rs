@@ -280,7 +280,7 @@ pub(crate) fn begin_push(connection: &mut Connection) -> &mut Vec<u8> {
     out
 }
 
-pub(super) fn encode(
+pub(crate) fn encode(
     out: &mut Vec<u8>,
     protocol: Protocol,
     (kind, name): (Kind, &Name),

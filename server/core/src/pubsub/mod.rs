@@ -57,7 +57,7 @@ use crate::mesh::notifications::TrackingMessage;
 #[derive(Default)]
 pub struct Pubsub {
     /// Each node has its own subscribers, since there is no single leader to proxy them to.
-    spans_nodes: bool,
+    pub(crate) spans_nodes: bool,
     pub directory: Directory,
     /// Messages queued for this core's subscribers, in arrival order.
     deliveries: VecDeque<Delivery>,
@@ -65,16 +65,16 @@ pub struct Pubsub {
     /// Subscriptions of disconnected clients that are still to be removed from the directory.
     pending_removals: Vec<(ConnId, Box<Subscriptions>)>,
     /// Message sequence number, so that no client gets a message from before it subscribed.
-    last_sequence: u64,
+    pub(crate) last_sequence: u64,
     /// Bytes that were published here and are not delivered on every core.
-    undelivered_bytes: usize,
+    pub(crate) undelivered_bytes: usize,
     /// Backpressure ended in this turn; waiting publishers resume in the next.
     backlog_cleared: bool,
     /// Subscribers that have published resume once this message is delivered.
-    awaited_sequence: Option<u64>,
+    pub(crate) awaited_sequence: Option<u64>,
     /// Clients that may hold messages until their writes are released, and the size of those.
     holders: Vec<ConnId>,
-    held_bytes: usize,
+    pub(crate) held_bytes: usize,
     /// Messages published by the running transaction.
     pub(crate) transaction_messages: Vec<Publication>,
     /// By core: bytes of its publications that this turn has delivered here.

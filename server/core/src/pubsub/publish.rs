@@ -135,7 +135,7 @@ impl Pubsub {
         connection.hold_message(publication, source, slot);
     }
 
-    pub(super) fn list_holder(&mut self, connection: &mut Connection) {
+    pub(crate) fn list_holder(&mut self, connection: &mut Connection) {
         if !std::mem::replace(&mut connection.messages.is_listed, true) {
             self.holders.push(connection.id);
         }
@@ -157,7 +157,7 @@ impl Pubsub {
             && connection.unreleased.is_empty()
     }
 
-    pub(super) fn pace_publisher(&self, waiting: &mut WaitingRoom, connection: &mut Connection) {
+    pub(crate) fn pace_publisher(&self, waiting: &mut WaitingRoom, connection: &mut Connection) {
         let is_pending = !connection.messages.is_empty() || self.delays_publisher(connection);
         if is_pending && !self.lets_publisher_continue(connection) {
             waiting.enter(connection, Waiting::Publishing);
@@ -248,7 +248,7 @@ impl Pubsub {
     }
 
     /// Sends a message to all cores with subscribers. Returns the number of matching subscriptions.
-    pub(super) fn publish_on_node(
+    pub(crate) fn publish_on_node(
         &mut self,
         context: &mut Context,
         publication: Publication,
@@ -260,7 +260,7 @@ impl Pubsub {
         recipients.count
     }
 
-    pub(super) fn send_to(
+    pub(crate) fn send_to(
         &mut self,
         context: &mut Context,
         recipients: &Recipients,

@@ -17,7 +17,7 @@ use faults::Fault;
 
 use self::clients::freeze;
 use self::state::{Deposition, FrozenClient};
-use super::doubt::{count_disconnect, doubt_ns_max};
+use super::doubt::count_disconnect;
 use crate::connection::tunnel::queue::settlement::DoubtCause;
 use crate::context::authors::Record;
 use crate::core::Core;
@@ -92,7 +92,7 @@ impl Core {
             return;
         };
         let has_leader = replication.leadership.leader(context).is_some();
-        if context.now.mono_ns >= deposition.began_ns + doubt_ns_max(context, has_leader)
+        if context.now.mono_ns >= deposition.began_ns + context.doubt_ns_max(has_leader)
             || context.lifecycle.is_draining()
         {
             return self.abandon_deposition(DoubtCause::Overdue);

@@ -14,7 +14,7 @@ use crate::mesh::message_log::Missed;
 use crate::pubsub::directory::{Directory, Subscriber};
 
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(crate) struct Backlog {
     messages: BTreeMap<Position, Arc<Publication>>,
     bytes: usize,
     /// Earlier messages may be missing.
@@ -28,22 +28,22 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    pub(super) fn insert(&mut self, position: Position, publication: Arc<Publication>) {
+    pub(crate) fn insert(&mut self, position: Position, publication: Arc<Publication>) {
         self.bytes += publication.bytes();
         self.bytes -= self.messages.insert(position, publication).map_or(0, |old| old.bytes());
     }
 
-    pub(super) fn get(&self, position: Position) -> Option<&Arc<Publication>> {
+    pub(crate) fn get(&self, position: Position) -> Option<&Arc<Publication>> {
         self.messages.get(&position)
     }
 
     /// Records that messages before this position may be missing.
-    pub(super) fn raise_start(&mut self, position: Position) {
+    pub(crate) fn raise_start(&mut self, position: Position) {
         self.start = self.start.max(position);
     }
 
     /// Drops the oldest messages until the rest fits, except for those from `kept` on.
-    pub(super) fn trim(&mut self, bytes_max: usize, kept: Option<Position>) {
+    pub(crate) fn trim(&mut self, bytes_max: usize, kept: Option<Position>) {
         while self.bytes > bytes_max
             && let Some(first) = self.messages.first_entry()
             && kept.is_none_or(|kept| *first.key() < kept)
@@ -54,13 +54,13 @@ impl Backlog {
         }
     }
 
-    pub(super) fn drop_index(&mut self) {
+    pub(crate) fn drop_index(&mut self) {
         (self.by_channel, self.indexed_end) = Default::default();
     }
 
     /// What a subscriber has missed before `end`, or `None` if the backlog cannot tell. All
     /// messages before `end` must have been inserted.
-    pub(super) fn missed(
+    pub(crate) fn missed(
         &mut self,
         subscriptions: &Subscriptions,
         end: Position,

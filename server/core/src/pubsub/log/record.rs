@@ -21,14 +21,14 @@ use crate::mesh::message_log::Record;
 const MARK: [u8; 8] = [u8::MAX; 8];
 const GAP: u8 = 3;
 
-pub(super) fn log_message(shard: &mut Shard, position: Position, publication: &Publication) {
+pub(crate) fn log_message(shard: &mut Shard, position: Position, publication: &Publication) {
     let (channel, kind) = (publication.channel(), [publication.kind as u8]);
     let (position, length) = (position.encode(), (channel.len() as u32).to_le_bytes());
     shard.log_outcome(&[&MARK, &kind, &position, &length, channel, publication.payload()], true);
     shard.has_messages = true;
 }
 
-pub(super) fn log_gap(shard: &mut Shard, position: Position) {
+pub(crate) fn log_gap(shard: &mut Shard, position: Position) {
     shard.log_outcome(&[&MARK, &[GAP], &position.encode()], true);
     shard.has_messages = true;
 }

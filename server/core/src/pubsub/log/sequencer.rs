@@ -1,65 +1,46 @@
-//! The leader's coordinator logs the messages of PUBLISH, and delivers all logged messages in the
-//! order of their positions. A follower's coordinator only keeps its backlog.
-//!
-//! Invariant: a subscriber that has a message has all earlier ones that it subscribes to. So one
-//! position says what the subscriber lacks after a failover.
+//! What the leader's coordinator knows of the messages that it has yet to log or to deliver.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
-use base::limits::{MESSAGE_BACKLOG_BYTES_MAX, MESSAGE_BACKLOG_BYTES_MIN, MESSAGE_PROGRESS_NS};
+use base::limits::MESSAGE_PROGRESS_NS;
 use base::machine::io::ConnId;
-use base::machine::messages::{MessageRoute, Position};
-use replication::group::NodeId;
-use replication::ids::ShardId;
+use base::machine::messages::Position;
 
-use super::{expect_subscribers, record};
-use crate::clients::waiting_room::QueuedWork;
 use crate::connection::publication::Publication;
-use crate::connection::tunnel::outcome::Outcome;
-use crate::context::{Context, authors};
-use crate::core::Core;
-use crate::mesh::kinds::MESSAGE_CLOCK;
+use crate::context::Context;
 use crate::mesh::lead::LeaderEpoch;
-use crate::mesh::message_log::{MessageLogStep, Record, Submission};
-use crate::mesh::routing::deposition::Author;
-use crate::pubsub::Pubsub;
-use crate::pubsub::directory::Recipients;
-use crate::replica::lead::Serving;
+use crate::mesh::message_log::Submission;
 
-/// All messages of PUBLISH go to one shard, so those of a connection survive as a prefix.
-const SHARD: u16 = 0;
-
-pub(super) struct Sequencer {
-    epoch: LeaderEpoch,
+pub(crate) struct Sequencer {
+    pub epoch: LeaderEpoch,
     /// The next message to deliver.
     pub cursor: Position,
     /// The submissions that wait for the shard, each batch with its core.
-    waiting: VecDeque<(u16, Vec<Submission>)>,
-    receipts: VecDeque<Receipt>,
+    pub waiting: VecDeque<(u16, Vec<Submission>)>,
+    pub receipts: VecDeque<Receipt>,
     /// All subscribers are told of the cursor once it has reached this position.
-    progress_due: Option<Position>,
-    bytes_since_progress: usize,
-    closing: Option<Closing>,
+    pub progress_due: Option<Position>,
+    pub bytes_since_progress: usize,
+    pub closing: Option<Closing>,
 }
 
 /// Submissions that are confirmed once the cursor has reached `end`.
-struct Receipt {
-    end: Position,
-    core: u16,
-    clients: Vec<ConnId>,
+pub(crate) struct Receipt {
+    pub end: Position,
+    pub core: u16,
+    pub clients: Vec<ConnId>,
     /// The messages that the log could not take.
-    unlogged: Vec<Publication>,
+    pub unlogged: Vec<Publication>,
 }
 
 /// The end of the wait for absent subscribers. The subscribers that are present first learn of a
 /// position. A gap then tells all nodes to refuse those whose cursors are before that position.
 #[derive(Clone, Copy)]
-struct Closing {
-    absence_ends_ns: u64,
-    position: Position,
+pub(crate) struct Closing {
+    pub absence_ends_ns: u64,
+    pub position: Position,
     /// When the gap may be logged, or `None` once it has been.
-    gap_due_ns: Option<u64>,
+    pub gap_due_ns: Option<u64>,
 }
 
 impl Sequencer {
@@ -67,13 +48,17 @@ impl Sequencer {
         self.waiting.is_empty() && self.receipts.is_empty()
     }
 
-    fn announce_progress(&mut self, position: Position) {
+    pub(crate) fn announce_progress(&mut self, position: Position) {
         self.progress_due = self.progress_due.max(Some(position));
     }
 
     /// Advances the end of the wait, after a message without receivers has been logged before
     /// `position`. Returns the position of a gap that must be logged now.
-    fn close_absence(&mut self, context: &Context, position: Position) -> Option<Position> {
+    pub(crate) fn close_absence(
+        &mut self,
+        context: &Context,
+        position: Position,
+    ) -> Option<Position> {
         let now_ns = context.now.mono_ns;
         let absence_ends_ns =
             context.shared.messages.absence_ends_ns().filter(|ns| *ns < now_ns)?;
@@ -88,248 +73,6 @@ impl Sequencer {
                 self.announce_progress(position);
                 None
             }
-        }
-    }
-}
-
-fn backlog_bytes_max(context: &Context) -> usize {
-    match context.config.maxmemory_bytes as usize {
-        0 => MESSAGE_BACKLOG_BYTES_MAX,
-        limit => (limit / 64).clamp(MESSAGE_BACKLOG_BYTES_MIN, MESSAGE_BACKLOG_BYTES_MAX),
-    }
-}
-
-impl Pubsub {
-    fn send_progress(&mut self, context: &mut Context, position: Option<Position>) {
-        let everyone = Recipients { count: 1, cores: context.other_cores().collect(), own: true };
-        self.send_to(context, &everyone, Arc::new(Publication::progress(position)));
-    }
-}
-
-impl Core {
-    /// Runs in every turn of the coordinator, before any command of a new leader epoch.
-    pub(super) fn drive_sequencer(&mut self) {
-        let Core { context, replication, pubsub, .. } = self;
-        if !context.has_seamless_failover() {
-            return;
-        }
-        if pubsub.log.sequencer.is_some() {
-            self.deliver_in_order();
-        } else if replication.leadership.is_single_leader() {
-            self.begin_sequencing();
-        } else if !pubsub.log.backlog.is_start_known {
-            self.ask_for_clock();
-        }
-    }
-
-    #[cold]
-    fn begin_sequencing(&mut self) {
-        let is_logged = self.can_log_messages();
-        let Core { context, replication, pubsub, .. } = self;
-        let clock = &context.shared.messages;
-        let was_direct = clock.route() == MessageRoute::Direct;
-        clock.begin_term(context.first_shard_term.0);
-        let (cursor, backlog) = (clock.now(), &mut pubsub.log.backlog);
-        if !std::mem::replace(&mut backlog.is_start_known, true) {
-            backlog.raise_start(cursor);
-        }
-        expect_subscribers(context);
-        clock.set_route(if is_logged { MessageRoute::Logged } else { MessageRoute::Unlogged });
-        pubsub.log.sequencer = Some(Sequencer {
-            epoch: replication.leadership.epoch(),
-            cursor,
-            waiting: VecDeque::new(),
-            receipts: VecDeque::new(),
-            // The subscribers from before a raise of the version have no cursors yet.
-            progress_due: (was_direct && pubsub.has_subscribers()).then_some(cursor),
-            bytes_since_progress: 0,
-            closing: None,
-        });
-        self.deliver_in_order();
-    }
-
-    pub(super) fn on_submissions(&mut self, from: u16, epoch: LeaderEpoch, all: Vec<Submission>) {
-        let sequencer = self.pubsub.log.sequencer.as_mut().filter(|it| it.epoch == epoch);
-        let Some(sequencer) = sequencer else { return };
-        sequencer.waiting.push_back((from, all));
-        if self.store.shards.holds(SHARD.into()) {
-            self.log_submissions();
-        } else if sequencer.waiting.len() == 1 {
-            self.waiting.park(SHARD, QueuedWork::Messages);
-        }
-    }
-
-    /// Logs the messages that wait for the shard, which is held here now.
-    pub(crate) fn log_submissions(&mut self) {
-        let Some(mut sequencer) = self.pubsub.log.sequencer.take() else { return };
-        while let Some((core, submissions)) = sequencer.waiting.pop_front() {
-            let clients = submissions.iter().map(|submission| submission.conn).collect();
-            let mut unlogged = Vec::new();
-            let largest = submissions.iter().flat_map(|it| &it.publication).map(Publication::bytes);
-            match largest.max() {
-                None => {}
-                Some(bytes)
-                    if self.can_log_messages()
-                        && self.context.settings.entry.check_words(bytes).is_ok() =>
-                {
-                    submissions.iter().for_each(|it| self.log_submission(&mut sequencer, core, it))
-                }
-                Some(_) => {
-                    self.stop_logging_messages();
-                    unlogged.extend(submissions.into_iter().filter_map(|it| it.publication));
-                }
-            }
-            let end = self.context.shared.messages.now();
-            sequencer.receipts.push_back(Receipt { end, core, clients, unlogged });
-        }
-        self.pubsub.log.sequencer = Some(sequencer);
-    }
-
-    fn log_submission(&mut self, sequencer: &mut Sequencer, core: u16, submission: &Submission) {
-        let Submission { conn, publication: Some(publication), receivers, command } = submission
-        else {
-            return;
-        };
-        let Core { context, store, pubsub, .. } = self;
-        let shard = store.shards.get_mut(SHARD.into()).expect("the shard is held here");
-        let position = context.shared.messages.take();
-        if context.shared.messages.route() == MessageRoute::Unlogged {
-            context.shared.messages.set_route(MessageRoute::Logged);
-            record::log_gap(shard, position.next());
-            pubsub.log.backlog.raise_start(position.next());
-            sequencer.announce_progress(position.next());
-        }
-        record::log_message(shard, position, publication);
-        match *command {
-            Some((_, Some(label))) => {
-                let mut digits = itoa::Buffer::new();
-                let reply = Some([b":", digits.format(*receivers).as_bytes(), b"\r\n"]);
-                Outcome { id: label.id(), has_changed: true, part: 0, reply }.log(shard, true);
-            }
-            Some((number, None)) => {
-                let (author, index) = (Author::Message { conn: *conn, number }, shard.open_index());
-                let wrote = authors::Record::Wrote { origin: core, author, shard: SHARD, index };
-                context.authors.push(wrote);
-            }
-            None => {}
-        }
-        if *receivers == 0
-            && let Some(gap) = sequencer.close_absence(context, position.next())
-        {
-            record::log_gap(shard, gap);
-        }
-        store.mark_touched(SHARD);
-        self.close_large_touched();
-    }
-
-    /// Tells all subscribers that no later leader can know what they have missed.
-    fn stop_logging_messages(&mut self) {
-        let Core { context, pubsub, .. } = self;
-        if context.shared.messages.route() == MessageRoute::Logged {
-            context.shared.messages.set_route(MessageRoute::Unlogged);
-            pubsub.log.backlog.raise_start(context.shared.messages.now().next());
-            pubsub.send_progress(context, None);
-        }
-    }
-
-    pub(super) fn on_released_records(&mut self, records: Vec<Record>) {
-        let (context, log) = (&self.context, &mut self.pubsub.log);
-        for record in records {
-            match record {
-                Record::Message(position, publication) => log.backlog.insert(position, publication),
-                Record::Gap(position) => {
-                    log.backlog.raise_start(position);
-                    let closing = log.sequencer.as_mut().map(|it| &mut it.closing);
-                    if let Some(closing) =
-                        closing.and_then(|it| it.take_if(|it| it.position == position))
-                    {
-                        context.shared.messages.end_absence(closing.absence_ends_ns);
-                    }
-                }
-            }
-        }
-        log.backlog.trim(backlog_bytes_max(context), log.sequencer.as_ref().map(|it| it.cursor));
-    }
-
-    /// Delivers the released messages at the cursor, and confirms the submissions before it.
-    fn deliver_in_order(&mut self) {
-        let Some(mut sequencer) = self.pubsub.log.sequencer.take() else { return };
-        let bytes_max = backlog_bytes_max(&self.context);
-        while !self.pubsub.is_full() {
-            if let Some(receipt) = sequencer.receipts.front_mut()
-                && receipt.end <= sequencer.cursor
-            {
-                let Core { context, replication, pubsub, .. } = self;
-                receipt.unlogged.drain(..).for_each(|it| _ = pubsub.publish_on_node(context, it));
-                // The publisher's core must not count as drained before the subscribers' cores are.
-                if replication.handover.barrier.stops_input() && pubsub.undelivered_bytes > 0 {
-                    break;
-                }
-                let (core, clients) = (receipt.core, std::mem::take(&mut receipt.clients));
-                sequencer.receipts.pop_front();
-                self.step_at(core, MessageLogStep::Confirmed(sequencer.epoch, clients));
-                continue;
-            }
-            let Core { context, pubsub, .. } = self;
-            let Some(publication) = pubsub.log.backlog.get(sequencer.cursor).cloned() else {
-                break;
-            };
-            sequencer.cursor = sequencer.cursor.next();
-            sequencer.bytes_since_progress += publication.bytes();
-            let recipients = pubsub.directory.reach(publication.kind, publication.channel());
-            pubsub.send_to(context, &recipients, publication);
-        }
-        let Core { context, pubsub, .. } = self;
-        // The cursors of idle subscribers must not fall out of the backlog.
-        if sequencer.bytes_since_progress > bytes_max / 4 {
-            sequencer.announce_progress(sequencer.cursor);
-        }
-        if context.shared.messages.route() == MessageRoute::Logged
-            && sequencer.progress_due.take_if(|due| *due <= sequencer.cursor).is_some()
-        {
-            sequencer.bytes_since_progress = 0;
-            pubsub.log.backlog.drop_index();
-            pubsub.log.backlog.trim(bytes_max, Some(sequencer.cursor));
-            pubsub.send_progress(context, Some(sequencer.cursor));
-        }
-        pubsub.log.sequencer = Some(sequencer);
-    }
-
-    /// Asks the leader for the position of its next message. Whatever this node has skipped was
-    /// logged earlier, so the backlog will be whole from there on.
-    #[cold]
-    fn ask_for_clock(&mut self) {
-        let Core { context, replication, pubsub, .. } = self;
-        let (Serving::AsReplica(Some(leader)), Some(first)) =
-            (replication.leadership.serving(), replication.replicas.get(SHARD))
-        else {
-            return;
-        };
-        let now_ns = context.now.mono_ns;
-        let (id, repeat_ns) = pubsub.log.clock_query.get_or_insert((now_ns, now_ns));
-        if now_ns >= *repeat_ns && first.group.leader() == Some(leader) && !pubsub.spans_nodes {
-            *repeat_ns = now_ns + context.config.group_tick_ns();
-            let query = [&id.to_le_bytes()[..], &[MESSAGE_CLOCK]].concat();
-            replication.links.send(leader, ShardId(SHARD), &query);
-        }
-    }
-
-    /// Handles such a query at the leader, or its answer at the follower.
-    pub(super) fn on_clock(&mut self, node: NodeId, id: u64, answer: Option<Position>) {
-        let Core { context, replication, pubsub: Pubsub { log, .. }, .. } = self;
-        match (answer, &mut log.sequencer) {
-            (None, Some(sequencer)) => {
-                let now = context.shared.messages.now();
-                sequencer.announce_progress(now);
-                let answer = [&id.to_le_bytes()[..], &now.encode(), &[MESSAGE_CLOCK]].concat();
-                replication.links.send(node, ShardId(SHARD), &answer);
-            }
-            (Some(position), _) if log.clock_query.is_some_and(|(asked, _)| asked == id) => {
-                log.clock_query = None;
-                log.backlog.is_start_known = true;
-                log.backlog.raise_start(position);
-            }
-            _ => {}
         }
     }
 }

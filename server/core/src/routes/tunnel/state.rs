@@ -46,7 +46,8 @@ pub(crate) struct Fence {
     pub settled_term: Option<Term>,
     /// The point that this core has yet to apply.
     pub awaited: Option<(Term, Option<ReadPoint>)>,
-    /// At the coordinator, from here on. The first query whose answer counts, and when to ask again.
+    /// At the coordinator, from here on. The first query whose answer counts, and when to ask
+    /// again.
     pub query: Option<(u64, u64)>,
     /// The number of the last query, and that of the one whose point the cores are applying.
     pub query_count: u64,

@@ -27,9 +27,8 @@ use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
-use crate::failover::doubt::doubt_ns_max;
-use crate::failover::subscribers::count_disconnect;
 use crate::mesh::lead::SilentLeader;
+use crate::metrics::counters::Counter;
 use crate::pubsub::pushes::write_invalidation;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
@@ -154,7 +153,7 @@ impl Tunnels {
         }
         // A subscriber waits for a leader as long as a write in doubt does.
         let absence_ends_ns = (!tunnel.resubscription.is_empty())
-            .then(|| tunnel.subscriber.absence_ends_ns(now_ns, doubt_ns_max(context, true)))
+            .then(|| tunnel.subscriber.absence_ends_ns(now_ns, context.doubt_ns_max(true)))
             .flatten();
         if let Some(ends_ns) = absence_ends_ns.filter(|_| tunnel.queue.is_empty()) {
             return self.wake_by(ends_ns);
@@ -360,7 +359,7 @@ impl Tunnels {
         let has_lost_subscriptions =
             connection.subscribed_upstream && tunnel.resubscription.is_empty();
         if has_lost_subscriptions || tunnel.observer.is_bound() {
-            count_disconnect(context, connection);
+            count_lost_subscriber(context, connection);
             return self.close_after_replies(context, waiting, connection);
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
@@ -499,4 +498,13 @@ impl Tunnels {
             outputs.push(Output::Close { conn });
         }
     }
+}
+
+/// Counts and logs the disconnection of a client that may have missed messages.
+pub(crate) fn count_lost_subscriber(context: &mut Context, connection: &Connection) {
+    context.counters.add(Counter::LostSubscribers, 1);
+    tracing::info!(
+        client = %connection.peer,
+        "subscriber disconnected: the leader has changed, and it may have missed messages"
+    );
 }

@@ -13,10 +13,10 @@ use crate::connection::tunnel::words::ARRIVED;
 use crate::connection::waiting::Waiting;
 use crate::context::COORDINATOR;
 use crate::core::Core;
-use crate::failover::subscribers::count_disconnect;
 use crate::mesh::message_log::{MessageLogStep, Missed};
 use crate::metrics::counters::Counter;
 use crate::pubsub::deliver::{encode, write_publication};
+use crate::routes::tunnel::upstream::count_lost_subscriber;
 
 /// Whether a subscription may match the channel of a keyspace notification.
 fn may_match_events(kind: Kind, name: &[u8]) -> bool {
@@ -89,7 +89,7 @@ impl Core {
     }
 
     fn refuse_subscriber(&mut self, connection: &mut Connection) {
-        count_disconnect(&mut self.context, connection);
+        count_lost_subscriber(&mut self.context, connection);
         connection.closing = true;
     }
 }
