@@ -168,7 +168,9 @@ impl World {
 
     fn may_close(&self, machine: usize, session: &Session) -> bool {
         let is_bound_to_node = session.is_watching || session.has_tracked;
-        if session.has_subscribed || self.plan.spreads && is_bound_to_node {
+        if session.has_subscribed && !self.has_only_hand_overs()
+            || self.plan.spreads && is_bound_to_node
+        {
             return true;
         }
         // The switch to spread leaders disconnects a READONLY client that read from the leader.
@@ -334,14 +336,15 @@ impl World {
     /// The errors which say that a node could not run a command, each with whether this run can
     /// have its cause. EXECABORT may name one of them.
     fn possible_refusals(&self) -> [(&'static str, bool); 13] {
+        let may_lose_leader = !self.has_only_hand_overs();
         // A node that is stopping forwards no more commands.
-        let may_lack_leader = !self.has_only_hand_overs() || self.plan.only == Some(Trouble::Stop);
+        let may_lack_leader = may_lose_leader || self.plan.only == Some(Trouble::Stop);
         [
             ("CLUSTERDOWN ", may_lack_leader),
             ("LOADING ", may_lack_leader),
             ("MASTERDOWN ", may_lack_leader),
-            ("-UNBLOCKED ", may_lack_leader),
-            ("READONLY ", may_lack_leader),
+            ("-UNBLOCKED ", may_lose_leader),
+            ("READONLY ", may_lose_leader),
             ("lost the lead", may_lack_leader),
             ("-MOVED ", self.plan.redirects),
             ("-TRYAGAIN ", self.plan.spreads || self.plan.splits),
