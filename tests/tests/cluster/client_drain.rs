@@ -154,6 +154,30 @@ fn drain_of_clients_spares_a_transaction_and_ends_with_undrain() {
 }
 
 #[test]
+fn tools_warn_of_a_forgotten_drain_of_clients() {
+    let (cluster, _ports) = start("0");
+    let leader = cluster.leader().unwrap();
+    let [first, second] = [1, 2].map(|step| (leader + step) % 3 + 1);
+    let run = |words: String| ctl(&cluster, leader, &words);
+    let can_stop = format!("can-stop {}", leader + 1);
+
+    // Nobody listens on a port that is only reserved.
+    let closed = Port::reserve().unwrap();
+    let wrong = format!("--node-at {first}=127.0.0.1:{}", closed.number);
+    assert!(!run(format!("drain {first} --clients {wrong}")).0);
+    assert!(!run("nodes".into()).1.contains("drained"));
+
+    assert!(run(format!("drain {first} --clients")).0);
+    assert!(run(format!("{can_stop} --wait 30")).0);
+    let (_, status) = run("status".into());
+    assert!(status.contains(&format!("Node {first} has drained its clients")), "{status}");
+
+    assert!(run(format!("drain {second} --clients")).0);
+    let (is_allowed, said) = run(can_stop);
+    assert!(!is_allowed && said.contains("have drained their clients"), "{said}");
+}
+
+#[test]
 fn clients_of_a_removed_node_get_no_error() {
     let (cluster, _ports) = start("0");
     let leader = cluster.leader().unwrap();

@@ -84,7 +84,9 @@ pub(super) fn obstacle(
         false => format!("{line}\n"),
     });
     let blocker = find_blocker(&observed.collect::<String>(), &shards, node);
-    Ok(blocker.or_else(|| restart_obstacle(&members, node)))
+    Ok(blocker
+        .or_else(|| drain_obstacle(&members, node))
+        .or_else(|| restart_obstacle(&members, node)))
 }
 
 type Members = BTreeMap<u64, Result<(Link, Info)>>;
@@ -98,6 +100,14 @@ fn ask_members(addresses: &Addresses, seed: &Server, nodes: &str) -> Result<Memb
         }
         info => Ok(addresses.survey((seed, &Info::parse(&info?)), nodes)),
     }
+}
+
+/// Why a load balancer would have no node left without `node`.
+fn drain_obstacle(members: &Members, node: u64) -> Option<String> {
+    let has_drained = |id: &u64| members[id].as_ref().is_ok_and(|(_, info)| info.drains_clients());
+    let (drained, others): (Vec<u64>, Vec<u64>) = members.keys().copied().partition(has_drained);
+    (others == [node] && !drained.is_empty())
+        .then(|| "all other nodes have drained their clients: run quoring-ctl undrain".into())
 }
 
 /// Why `node` could not start again. A node that cannot be asked may be down already, or be

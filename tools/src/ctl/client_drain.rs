@@ -8,16 +8,16 @@ use anyhow::{Context as _, Result};
 
 use super::client::{Link, Server, command};
 use super::members::{Addresses, check_identity, node_of};
-use super::nodes::list;
+use super::nodes::{self, list};
 use super::shards::WaitFlags;
 use super::status::Info;
 use super::wait::wait_until;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-const STATE: &str = "quoring_client_drain";
 
-/// Makes a node unready, and waits until it has closed its clients. False on timeout.
+/// Keeps a node from leading, makes it unready, and waits until it has closed its clients. Returns
+/// false on timeout. Nothing changes if the node cannot be reached.
 pub fn drain(
     seed: &Server,
     addresses: &Addresses,
@@ -26,6 +26,9 @@ pub fn drain(
     out: &mut impl Write,
 ) -> Result<bool> {
     let (server, _) = find(seed, addresses, node)?;
+    if !nodes::drain(seed, node, wait, out)? {
+        return Ok(false);
+    }
     command(&server, &["CLIENT", "DRAIN", "ON"])?;
     let is_done = await_drain(&server, wait)?;
     match is_done {
@@ -43,7 +46,7 @@ pub fn undrain(
     out: &mut impl Write,
 ) -> Result<()> {
     match find(seed, addresses, node) {
-        Ok((server, info)) if is_drained(&info) => {
+        Ok((server, info)) if info.drains_clients() => {
             command(&server, &["CLIENT", "DRAIN", "OFF"])?;
         }
         Ok(_) => {}
@@ -63,7 +66,7 @@ pub fn before<W: Write>(
 ) -> Result<bool> {
     let found = find(seed, &Addresses::default(), node).ok();
     let Some((server, _)) = found.filter(|(server, info)| {
-        !is_drained(info) && command(server, &["CLIENT", "DRAIN", "ON"]).is_ok()
+        !info.drains_clients() && command(server, &["CLIENT", "DRAIN", "ON"]).is_ok()
     }) else {
         return removal(out);
     };
@@ -76,7 +79,7 @@ pub fn before<W: Write>(
 fn await_drain(server: &Server, wait: WaitFlags) -> Result<bool> {
     wait_until(POLL_INTERVAL, |waited| {
         let info = Info::parse(&command(server, &["INFO", "server"])?);
-        Ok(match info.text(STATE)? {
+        Ok(match info.text("quoring_client_drain")? {
             "running" => (waited >= wait.duration()).then_some(false),
             state => Some(state == "done"),
         })
@@ -95,8 +98,4 @@ fn find(seed: &Server, addresses: &Addresses, node: u64) -> Result<(Server, Info
     };
     let info = ask().with_context(|| format!("node {node} does not answer"))?;
     Ok((server, info))
-}
-
-fn is_drained(info: &Info) -> bool {
-    info.text(STATE).is_ok_and(|state| state != "none")
 }

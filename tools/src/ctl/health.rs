@@ -29,6 +29,7 @@ pub(super) enum Problem {
     NearlyOutOfConnections,
     CoresWithoutShards,
     UnfitToLead,
+    ClientsDrained,
     CertificateExpires,
     TokenRotationUnfinished,
     StartedWithOldToken,
@@ -69,6 +70,7 @@ impl Problem {
             | VolatileDisk
             | NearlyOutOfConnections
             | UnfitToLead
+            | ClientsDrained
             | TieringUneven
             | EventsLost
             | CertificateExpires
@@ -102,6 +104,7 @@ pub(crate) fn node_findings(info: &Info) -> Vec<Finding> {
         .is_ok_and(|version| version < u64::from(Version::OLDEST_SERVED.0));
     let problem = if is_unraised { Problem::UpgradedTooEarly } else { Problem::NotServing };
     add(info.text("quoring_waits_for").is_ok(), problem, text("quoring_waits_for"));
+    add(info.drains_clients(), Problem::ClientsDrained, "load balancers send it no clients");
     for obstacle in RestartObstacle::ALL {
         let is_found = text("quoring_restart_obstacle") == obstacle.name();
         add(is_found, Problem::RestartWouldFail, obstacle.advice());
@@ -341,6 +344,8 @@ mod tests {
             ("quoring_cluster_version:10", &[]),
             ("quoring_cluster_version:10 quoring_waits_for:raise", &[NotServing, UpgradedTooEarly]),
             ("quoring_cluster_version:11 quoring_waits_for:leader", &[NotServing]),
+            ("quoring_client_drain:none", &[]),
+            ("quoring_client_drain:done", &[ClientsDrained]),
             ("quoring_restart_obstacle:none", &[]),
             ("quoring_restart_obstacle:encryption_key", &[RestartWouldFail]),
             ("disk_available_bytes:5 used_memory_dataset:6", &[NearlyOutOfDisk]),

@@ -116,6 +116,7 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
             Problem::FarOverMemoryLimit => "OVER LIMIT",
             Problem::UnfitToLead => "UNFIT TO LEAD",
             Problem::RestartWouldFail => "NEXT RESTART",
+            Problem::ClientsDrained => "DRAINED",
             _ if problem.severity() == Severity::Warning => "WARNING",
             // The lines above show the others.
             _ => continue,
@@ -297,6 +298,10 @@ impl Info {
 
     pub(crate) fn has_tiering(&self) -> bool {
         self.number("tiering_enabled").ok() == Some(1)
+    }
+
+    pub(crate) fn drains_clients(&self) -> bool {
+        self.text("quoring_client_drain").is_ok_and(|state| state != "none")
     }
 
     pub(crate) fn has_cold_values(&self) -> bool {

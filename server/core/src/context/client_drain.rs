@@ -14,6 +14,10 @@ impl Context {
         if drain.ready_ns.take().is_some_and(|at_ns| now_ns < at_ns + BALANCER_PROBE_NS_MAX) {
             drain.balancer_until_ns = now_ns + self.config.drain_wait_ms * 1_000_000;
         }
+        let wait_ms = drain.balancer_until_ns.saturating_sub(now_ns) / 1_000_000;
+        if self.is_coordinator() {
+            tracing::info!(wait_ms, "draining clients: the node is unready, and will close them");
+        }
         self.enter_drain_stage(DrainStage::AwaitsBalancer);
     }
 

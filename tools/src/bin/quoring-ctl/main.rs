@@ -480,8 +480,10 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Drain { node, clients, addresses, wait, at } => {
             let server = at.server()?;
             let node = nodes::resolve(&server, &node)?;
-            Ok(nodes::drain(&server, node, wait, out)?
-                && (!clients || client_drain::drain(&server, &addresses, node, wait, out)?))
+            match clients {
+                true => client_drain::drain(&server, &addresses, node, wait, out),
+                false => nodes::drain(&server, node, wait, out),
+            }
         }
         Action::Undrain { node, addresses, at } => {
             let server = at.server()?;

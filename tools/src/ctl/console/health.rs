@@ -224,6 +224,7 @@ impl Health {
 
     fn check_server(&mut self, id: u64, info: &Info, has_leaders: bool, at: &str) {
         let leads = info.number("quoring_shards_led").ok() != Some(0);
+        let undrain = format!("undrain {id}");
         for finding in health::node_findings(info) {
             let (what, action) = match finding.problem {
                 Problem::WritesRefused => ("takes no writes", "status"),
@@ -239,6 +240,7 @@ impl Health {
                 Problem::VolatileDisk => ("keeps its files in memory", "status"),
                 Problem::NearlyOutOfConnections => ("is nearly out of connections", "status"),
                 Problem::UnfitToLead if has_leaders => ("is unfit to lead", "status"),
+                Problem::ClientsDrained => ("has drained its clients", undrain.as_str()),
                 Problem::CertificateExpires => ("needs a new certificate", "status"),
                 Problem::RehearsalFailed => ("failed a restore rehearsal", "archive rehearse"),
                 Problem::TokenRotationUnfinished => {
