@@ -99,12 +99,14 @@ mod tests {
         world.await_archive().map(|()| world)
     }
 
-    /// Clients go on writing, and the nodes get their signals at once or one by one.
+    /// Clients go on writing, and the nodes get their signals at once or one by one. After the
+    /// longest pause, the last node still has its clients when the second has drained its own.
     fn stop_all(seed: u64) -> Result<(), String> {
         let mut world = archived(seed)?;
         world.left = 1_000_000;
         world.wake_clients();
-        let (began_ns, pause_ns) = (world.now_ns + 50 * MS, seed % 3 * 150 * MS);
+        let began_ns = world.now_ns + 50 * MS;
+        let pause_ns = [0, 150, 1_200][seed as usize % 3] * MS;
         let (mut told, mut down) = (0, [false; 3]);
         while down.contains(&false) {
             if told < 3 && world.now_ns >= began_ns + told * pause_ns {
@@ -223,6 +225,11 @@ mod tests {
         world.hosts.store().end_faults();
         world.machines.iter_mut().for_each(|it| it.config.checkpoint_log_bytes = 1 << 40);
         world.await_archive_base()?;
+        // The split would be given up if the archive were many seconds behind.
+        let operations = std::mem::take(&mut world.left);
+        world.await_archive()?;
+        world.left = operations;
+        world.wake_clients();
         world.order(MembershipChange::Raise(None));
         world.run_for(500 * MS)?;
         world.machines.iter_mut().for_each(|it| configure(&mut it.config.archive));

@@ -90,19 +90,27 @@ impl World {
     }
 
     pub(crate) fn is_archived(&self) -> Result<bool, String> {
+        self.is_all_restored_by(World::restore_cut)
+    }
+
+    pub(super) fn is_all_restored_by(
+        &self,
+        restore: fn(&World, &Plan) -> Result<Shards, String>,
+    ) -> Result<bool, String> {
         let store = &self.hosts.store().inner;
         let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
         let Some(plan) = Plan::find(store, &catalogue, &Target::Latest)? else { return Ok(false) };
         if plan.cut.indexes.len() != usize::from(self.plan.shards) {
             return Ok(false);
         }
-        Ok(self.restore_cut(&plan)?.held().all(|shard| {
+        Ok(restore(self, &plan)?.held().all(|shard| {
             let newest = self.digests.range((shard.id(), 0)..(shard.id() + 1, 0)).next_back();
             newest.is_some_and(|(_, digest)| *digest == digest_of_database(shard, 0))
         }))
     }
 
-    pub(crate) fn restore_cut(&self, plan: &Plan) -> Result<Shards, String> {
+    /// Restores a cut, and checks each shard by itself.
+    pub(super) fn restore_shards(&self, plan: &Plan) -> Result<Shards, String> {
         let (settings, hasher) = (Settings::default(), Hasher64::new([1, 2, 3, 4]));
         let mut shards = Shards::new(plan.cut.indexes.len(), hasher.clone());
         let is_current = plan.cut.indexes.len() == usize::from(self.plan.shards);
@@ -122,6 +130,12 @@ impl World {
             }
             shards.put(shard);
         }
+        Ok(shards)
+    }
+
+    /// Restores a cut, and also checks that its shards are consistent with each other.
+    pub(crate) fn restore_cut(&self, plan: &Plan) -> Result<Shards, String> {
+        let shards = self.restore_shards(plan)?;
         self.history.check_causes(&values_of(&shards))?;
         self.check_restored_chains(&shards)?;
         let half = |name: String| {

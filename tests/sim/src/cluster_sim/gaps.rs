@@ -143,7 +143,8 @@ mod tests {
             world.run_for(3_000 * MS)?;
             let before = last_cut(&world).number;
             world.hosts.store().is_down.store(true, Ordering::Relaxed);
-            world.run_for(6_000 * MS)?;
+            // A cut is due every second, and a delayed message may prevent one.
+            world.run_for(9_000 * MS)?;
             let operator = world.open_client(serving_machine(&world, 0).ok_or("no leader")?);
             world.run_ok(operator, "ARCHIVE MARK pending")?;
             world.start_all_again()?;

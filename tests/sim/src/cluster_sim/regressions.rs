@@ -144,7 +144,8 @@ fn read_of_a_followed_shard_causes_no_eviction() {
 }
 
 /// A WATCH that is sent before the first election goes through a tunnel, and so does its
-/// transaction. The followers answer QUEUED themselves, before the leaders are spread.
+/// transaction. The followers answer QUEUED themselves, before the leaders are spread. The
+/// transaction only reads, because one that writes would not enter the tunnel behind WAIT.
 #[test]
 fn exec_passes_on_a_redirect_that_its_client_has_not_seen() {
     let scene = |seed| {
@@ -153,7 +154,7 @@ fn exec_passes_on_a_redirect_that_its_client_has_not_seen() {
         let mut clients = Vec::new();
         for (machine, shard) in (0..3).flat_map(|it| [(it, 0), (it, 1)]) {
             let (client, key) = (world.open_client(machine), key_in(shard, 2));
-            let commands = format!("WATCH {key}; WAIT 3 5000; MULTI; SET {key} 1; EXEC");
+            let commands = format!("WATCH {key}; WAIT 3 5000; MULTI; GET {key}; EXEC");
             world.send_commands(client, &commands)?;
             clients.push(client);
         }

@@ -115,11 +115,12 @@ fn write_during_the_election_after_a_vanished_leader_succeeds() {
 #[test]
 fn dismissed_script_of_a_silent_follower_runs_at_most_once() {
     /// The follower stops while its script is on the way. Returns the tunnel that holds it.
-    fn stall_script(iterations: u64) -> Result<(World, u64), String> {
-        let mut world = World::with_leader(quiet_plan(0))?;
+    fn stall_script(seed: u64) -> Result<(World, u64), String> {
+        let mut world = World::with_leader(quiet_plan(seed))?;
         let follower = others(leader(&world))[0];
         let client = world.open_client(follower);
         world.run_ok(client, "SET n 0")?;
+        let iterations = [50_000, 400_000, 600_000, 800_000, 3_200_000][seed as usize % 5];
         let tunnel = *world.wires.ids().last().expect("it has just been opened");
         world.wires.get_mut(tunnel).expect("it was listed").stalled = true;
         let script = format!("for\ti=1,{iterations}\tdo\tend\treturn(redis.call('INCR',KEYS[1]))");
@@ -130,17 +131,16 @@ fn dismissed_script_of_a_silent_follower_runs_at_most_once() {
     }
     let scene = |seed| {
         // A rehearsal finds the moment of the dismissal.
-        let iterations = 50_000_u64 << (seed % 7);
-        let (mut rehearsal, tunnel) = stall_script(iterations)?;
+        let (mut rehearsal, tunnel) = stall_script(seed)?;
         while rehearsal.wires.get_mut(tunnel).is_some_and(|it| it.alive == [true; 2]) {
             rehearsal.step()?;
         }
-        let (mut world, tunnel) = stall_script(iterations)?;
+        let (mut world, tunnel) = stall_script(seed)?;
         let first = leader(&world);
         world.run_to(rehearsal.now_ns - 3 * MS)?;
         // Some of the scripts need a few turns. The turn after the pause dismisses the follower.
         world.unstall(tunnel)?;
-        world.pass_time(seed / 7 * 10_000)?;
+        world.pass_time(seed / 10 * 10_000)?;
         world.machines[first].paused_until_ns = world.now_ns + 6 * MS;
         world.pass_time(4_000 * MS)?;
         let reader = world.open_client(first);
@@ -149,7 +149,7 @@ fn dismissed_script_of_a_silent_follower_runs_at_most_once() {
             other => Err(format!("the script has run twice: {other:?}")),
         }
     };
-    check_scene(21, scene, Fault::RunningJobDenied, "run twice");
+    check_scene(30, scene, Fault::RunningJobDenied, "run twice");
 }
 
 #[test]

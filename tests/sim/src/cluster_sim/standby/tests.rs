@@ -52,7 +52,8 @@ fn stop_standby_of_busy_primary(extra_ticks: u64) -> Result<(), String> {
         busy_tick(&mut pair)?;
         if pair.standby.machines.iter().all(|it| !it.is_up()) {
             pair.standby.machines.iter_mut().for_each(|it| it.is_lost = false);
-            let is_archived = pair.standby.is_archived()?;
+            // A standby's own cuts split its source's transactions (ADR 84).
+            let is_archived = pair.standby.is_all_restored_by(World::restore_shards)?;
             return is_archived.then_some(()).ok_or("the stop has left writes out".into());
         }
     }
