@@ -83,9 +83,6 @@ impl Core {
             bytes_since_progress: 0,
             closing: None,
         });
-        for (node, id) in std::mem::take(&mut pubsub.log.early_queries) {
-            self.on_clock(node, id, None);
-        }
         self.deliver_in_order();
     }
 
@@ -265,7 +262,6 @@ impl Core {
                 let answer = [&id.to_le_bytes()[..], &now.encode(), &[MESSAGE_CLOCK]].concat();
                 replication.links.send(node, ShardId(SHARD), &answer);
             }
-            (None, None) => _ = log.early_queries.insert(node, id),
             (Some(position), _) if log.clock_query.is_some_and(|(asked, _)| asked == id) => {
                 log.clock_query = None;
                 log.backlog.is_start_known = true;
