@@ -735,9 +735,10 @@ pub const TUNNEL_OUTCOME_BYTES_MAX: usize = 8 << 20;
 /// size: hundreds of commands for one wake-up.
 pub const OUTCOME_BATCH_BYTES: usize = 8 << 10;
 
-/// The input that a leader keeps of one of its own clients, in case it is deposed: a pipeline of
-/// several thousand ordinary commands.
-pub const KEPT_INPUT_BYTES_MAX: usize = 256 << 10;
+/// The input that a leader keeps of one of its own clients, in case it is deposed. Up to half of it
+/// may have been answered. With `maxmemory` it is at most a 64th of that, and at least the minimum.
+pub const KEPT_INPUT_BYTES_MAX: usize = 16 << 20;
+pub const KEPT_INPUT_BYTES_MIN: usize = 512 << 10;
 
 /// A leader's core remembers the authors of at least this many writes. It remembers more while
 /// their entries are unreleased, up to twice the second number.

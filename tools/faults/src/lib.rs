@@ -151,6 +151,8 @@ listed_enum! {
         CutUnheld,
         /// A node that is unfit to lead goes on leading although a fitter one could.
         FullKeepsLead,
+        /// A leader accepts deletions for which no majority has room.
+        SpentQuorumIgnored,
         /// A founder with an empty log votes before all other founders have accepted its directory.
         VotesUnmet,
         /// A new node with the same name replaces one that is still reachable.
@@ -221,6 +223,8 @@ listed_enum! {
         BacklogSkipped,
         /// A subscriber returns although its leader lacks some of the messages since it left.
         BacklogAssumedWhole,
+        /// A message bypasses a full log, and no gap tells the next leader of that.
+        UnloggedMessageHidden,
         /// A leader logs no message without receivers, although subscribers may be on their way.
         AbsentSubscribersIgnored,
         /// A follower sends a PUBLISH again although the log has its message.

@@ -2,60 +2,51 @@
 
 use std::mem::discriminant;
 
-use base::limits::{IDLE_BUFFER_BYTES_MAX, KEPT_INPUT_BYTES_MAX};
+use base::limits::IDLE_BUFFER_BYTES_MAX;
 
 use super::replies::kept::{Boundary, Trace};
 use super::{Connection, ReplyMode};
 
 impl Connection {
     /// Saves a copy of input that has just arrived. Call this before any of the input runs.
-    pub(crate) fn keep_for_deposition(&mut self, input: &[u8], now_ns: u64) {
+    pub(crate) fn keep_for_deposition(&mut self, input: &[u8], bytes_max: usize, now_ns: u64) {
         let is_at_boundary = self.may_run()
             && self.transaction.is_none()
             && self.reply_mode == ReplyMode::On
             && self.skipper.is_none()
             && self.tunnel.is_none()
-            && !self.replays_own();
+            && !self.replays_own()
+            && !self.query.is_lent();
         let (sent_segments, segment_count) = self.replies.segment_counts();
         let (has_ready, count) = (self.replies.has_ready(), self.replies.origin.count);
         let (kept, waiting) = (&mut self.replies.kept, self.query.as_slice());
-        if waiting.len() + input.len() > KEPT_INPUT_BYTES_MAX {
+        if waiting.len() + input.len() > bytes_max {
             return kept.stop();
         }
         if is_at_boundary {
-            if kept.boundaries.is_empty() || sent_segments == segment_count && !has_ready {
-                kept.boundaries.clear();
-                if !kept.traces.is_empty() {
-                    kept.traces.clear();
-                }
-                kept.bytes.clear();
-                if !waiting.is_empty() {
-                    kept.bytes.extend_from_slice(waiting);
-                }
-            } else if !has_ready {
-                kept.trim(sent_segments);
+            if kept.boundaries.is_empty() {
+                kept.bytes.extend_from_slice(waiting);
             }
             let Some(offset) = kept.bytes.len().checked_sub(waiting.len()) else {
                 return kept.stop();
             };
-            if kept.boundaries.back().is_none_or(|last| last.count < count) {
-                let is_watching = self.watch_lost || !self.watched.is_empty();
-                let boundary =
-                    Boundary { offset, count, reached_ns: now_ns, is_watching, segment_count };
-                kept.boundaries.push_back(boundary);
+            let is_watching = self.watch_lost || !self.watched.is_empty();
+            kept.boundaries.pop_back_if(|last| last.count == count);
+            let boundary =
+                Boundary { offset, count, reached_ns: now_ns, is_watching, segment_count };
+            kept.boundaries.push_back(boundary);
+            if !has_ready {
+                kept.trim(sent_segments);
             }
         }
-        match kept.boundaries.is_empty() || kept.bytes.len() + input.len() > KEPT_INPUT_BYTES_MAX {
-            true => kept.stop(),
-            false => kept.bytes.extend_from_slice(input),
-        }
+        kept.append(input, bytes_max);
     }
 
     /// Frees a large input buffer that is no longer needed. Call this after sending ready replies.
     #[inline]
     pub(crate) fn free_kept_input(&mut self) {
         if self.replies.kept.bytes.capacity() > IDLE_BUFFER_BYTES_MAX
-            && self.query.is_empty()
+            && self.query.received_bytes() == 0
             && self.transaction.is_none()
             && !self.has_unfinished_requests()
         {

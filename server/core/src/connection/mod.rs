@@ -320,7 +320,9 @@ impl Connection {
 
     /// Whether a command has begun to run, or to arrive in a buffer that the runtime may hold.
     pub(crate) fn has_partial_work(&self, long_word_bytes_min: usize) -> bool {
-        self.pieces.is_some() || self.parser.bytes_wanted() >= long_word_bytes_min
+        self.pieces.is_some()
+            || self.query.is_lent()
+            || self.parser.bytes_wanted() >= long_word_bytes_min
     }
 
     /// Whether more replies are due from shards, independently of any client's action.

@@ -26,6 +26,11 @@ impl QueryBuffer {
         self.bytes.capacity() + self.lent.1
     }
 
+    /// Whether the runtime holds the beginning of a command.
+    pub(crate) fn is_lent(&self) -> bool {
+        self.lent.0 > 0
+    }
+
     /// The length, including a buffer lent to the runtime.
     pub(crate) fn received_bytes(&self) -> usize {
         self.len() + self.lent.0
@@ -41,6 +46,12 @@ impl QueryBuffer {
             self.reserve(input.len(), wanted);
         }
         self.bytes.extend_from_slice(input);
+    }
+
+    /// Puts `input` before everything else, including a buffer that is lent.
+    pub(crate) fn prepend(&mut self, mut input: Vec<u8>) {
+        input.extend_from_slice(self.as_slice());
+        (self.bytes, self.consumed) = (input, 0);
     }
 
     /// Growth steps are derived from the final size, so that the last allocation fits exactly.

@@ -25,7 +25,7 @@ use base::config::Config;
 use base::config::shared::node::NodeSettings;
 use base::directory::orders::{StorageOperation, VerifyOrder};
 use base::directory::public_id;
-use base::limits::TUNNEL_PRIMARY_NS_MAX;
+use base::limits::{KEPT_INPUT_BYTES_MAX, KEPT_INPUT_BYTES_MIN, TUNNEL_PRIMARY_NS_MAX};
 use base::machine::host::Host;
 use base::machine::io::{Now, Output};
 use base::machine::large::LargeWork;
@@ -153,6 +153,20 @@ impl Context {
     pub(crate) fn doubt_ns_max(&self, has_election: bool) -> u64 {
         let timeouts = if has_election { 5 } else { 3 };
         TUNNEL_PRIMARY_NS_MAX.max(timeouts * self.config.election_timeout_ns())
+    }
+
+    /// The size of a buffer that only a failover needs. A memory limit leaves it a 64th.
+    #[inline]
+    pub(crate) fn failover_bytes_max(&self, bytes_min: usize, bytes_max: usize) -> usize {
+        match self.config.maxmemory_bytes as usize {
+            0 => bytes_max,
+            limit => (limit / 64).clamp(bytes_min, bytes_max),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn kept_input_bytes_max(&self) -> usize {
+        self.failover_bytes_max(KEPT_INPUT_BYTES_MIN, KEPT_INPUT_BYTES_MAX)
     }
 
     pub(crate) fn is_node_busy(&self, node: Option<NodeId>) -> bool {

@@ -99,7 +99,9 @@ impl Machine for Core {
         // The idle timeout and the query buffer limit both need to see partial reads.
         let needs_progress = config.timeout_s > 0 || wanted_bytes > config.query_bytes_max();
         let awaited_bytes = if needs_progress { 0 } else { wanted_bytes - connection.query.len() };
-        connection.replies.kept.stop();
+        if wanted_bytes > self.context.kept_input_bytes_max() {
+            connection.replies.kept.stop();
+        }
         Some((connection.query.lend(wanted_bytes), awaited_bytes))
     }
 

@@ -48,7 +48,8 @@ impl Core {
             return self.clients.connections.put_back(connection);
         }
         if self.replication.leadership.is_single_leader() && !connection.is_tunnelled() {
-            connection.keep_for_deposition(bytes, self.context.now.mono_ns);
+            let bytes_max = self.context.kept_input_bytes_max();
+            connection.keep_for_deposition(bytes, bytes_max, self.context.now.mono_ns);
         }
         let threshold = self.context.config.client_move_threshold;
         if connection.replies.affinity.is_due(threshold, connection.commands_total) {
@@ -71,6 +72,8 @@ impl Core {
     pub(crate) fn on_buffer_filled(&mut self, conn: ConnId, buffer: Vec<u8>, count: usize) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         note_received(&mut self.context, &mut connection, count);
+        let bytes_max = self.context.kept_input_bytes_max();
+        connection.replies.kept.append(&buffer[buffer.len() - count..], bytes_max);
         connection.query.take_back(buffer);
         self.clients.enforce_query_limit(&mut self.context, &mut connection);
         self.reschedule_connection(connection);

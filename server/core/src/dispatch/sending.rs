@@ -28,6 +28,10 @@ impl Core {
         if self.enforce_output_limit(conn) {
             return;
         }
+        // Messages add to a subscriber's memory even while nothing can be sent to it.
+        if self.clients.connections.get(conn).is_some_and(|it| it.subscriptions.is_some()) {
+            self.clients.connections.note(conn);
+        }
         let released = &self.store.released;
         let Some(connection) = self.clients.connections.get_mut(conn) else { return };
         connection.dirty = false;

@@ -48,6 +48,7 @@ impl Core {
             self.reject_queued_claims(shard);
         }
         self.replication.drive_catch_up(&mut self.context, &mut self.store);
+        self.replication.watch_log_room(&mut self.context, &mut self.store);
         self.refresh_serving();
         self.drive_fence();
         self.drive_message_log();

@@ -131,11 +131,12 @@ impl Core {
         self.append_outcome(shard, (label, share, has_changed), [reply, &[], &[]], true);
     }
 
-    /// Whether a command that changes nothing may append to the log now.
+    /// Whether a command that changes nothing may append to the log now. The last room in a log
+    /// is for deletions.
     fn may_log_reads(&self) -> bool {
         self.replication.may_expire_and_evict(&self.context)
             && !self.context.pause.is_data_frozen()
-            && self.store.log_full_error().is_none()
+            && self.replication.membership.log_shortage(&self.store).is_none()
     }
 
     #[inline(always)]

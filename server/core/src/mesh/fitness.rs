@@ -47,6 +47,8 @@ impl std::fmt::Display for UnfitReason {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskReport {
     pub is_full: bool,
+    /// The log has hardly any room left, even for deletions.
+    pub is_spent: bool,
     /// Of the last second. `None`: nothing was written.
     pub latency_us: Option<u32>,
 }
@@ -59,6 +61,9 @@ pub(crate) struct FitnessRanking {
     pub mildest_reason: Option<UnfitReason>,
     /// No majority has space, so writes that may grow are refused.
     pub is_quorum_disk_full: bool,
+    /// No majority has room even for deletions. A leader whose entries cannot be committed would
+    /// stop serving reads too.
+    pub is_quorum_spent: bool,
     /// The data fills the memory of a peer. A follower cannot refuse entries, so its leaders refuse
     /// the writes that need memory (ADR 123).
     pub has_outgrown_peer: bool,

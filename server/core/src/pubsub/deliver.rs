@@ -217,7 +217,6 @@ impl Pubsub {
                 if needs_send {
                     clients.dirty.push(*conn);
                 }
-                clients.connections.note(*conn);
                 budget.spend(encoded.len(), needs_send);
             }
             delivery.topics_done += 1;

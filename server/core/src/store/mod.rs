@@ -63,6 +63,8 @@ pub struct Store {
     pub start_lsn: Lsn,
     pub(crate) scheduler: scheduler::LogScheduler,
     pub next_segment_retry_ns: u64,
+    /// No majority of the cluster has room in its log, even for deletions.
+    pub(crate) is_quorum_spent: bool,
 
     /// Tracks up to which index each local shard's entries are released.
     pub release: ReleaseTracker,
@@ -95,6 +97,7 @@ impl Store {
             log,
             scheduler: Default::default(),
             next_segment_retry_ns: 0,
+            is_quorum_spent: false,
             release,
             gate: Gate::default(),
             told: Vec::new(),

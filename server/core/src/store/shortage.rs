@@ -9,6 +9,10 @@ use crate::context::Context;
 const DISK_FULL: &str = "MISCONF The log cannot grow because the disk is full. Writes are \
                          refused until there is space again; reads and deletions go on.";
 
+const QUORUM_SPENT: &str = "MISCONF The log cannot grow because the disk is full at other nodes. \
+                            Writes and deletions are refused until a majority has space again; \
+                            reads go on.";
+
 const VOLUME_TOO_SMALL: &str = "MISCONF The volume of the data directory has no room for the data \
                         and its next checkpoint. Writes are refused until keys or other files \
                         there are deleted, or the volume is larger; reads and deletions go on.";
@@ -38,9 +42,10 @@ impl Store {
         }
     }
 
-    /// The error to report if the log cannot accept even deletions.
+    /// The error to report if the log cannot accept even deletions, here or at a majority.
     pub(crate) fn log_full_error(&self) -> Option<&'static str> {
-        self.log.as_ref()?.spent_for().map(error_for_shortage)
+        let local_error = self.log.as_ref()?.spent_for().map(error_for_shortage);
+        local_error.or(self.is_quorum_spent.then_some(QUORUM_SPENT))
     }
 }
 

@@ -541,6 +541,27 @@ fn depose_on_all_seeds() -> Result<(), String> {
     }
 }
 
+/// Such values arrive in buffers that the runtime holds, also at the moment of the deposition.
+#[test]
+fn own_clients_of_a_deposed_leader_write_large_values_once() {
+    const ROUND: [(&str, &str); 3] =
+        [("SET @page %#", "OK"), ("INCR @a", "#"), ("GETRANGE @page 150000 -1", "#")];
+    let scene = |seed| {
+        let (mut world, rng) = (start(seed, 3)?, &mut Rng::new(seed));
+        let first = leader(&world);
+        let mut writers = [1, 1, 3].map(|depth| Writer {
+            round: &ROUND,
+            text_bytes: 150_000,
+            ..Writer::new(&mut world, first, depth)
+        });
+        let ns = 5 * MS + rng.below(10 * MS);
+        run(&mut world, &mut writers, (rng, ns), |_, _| true)?;
+        depose(&mut world, &mut writers, rng)?;
+        finish_rounds(&mut world, &mut writers, rng)
+    };
+    on_seeds(12, scene).unwrap();
+}
+
 #[test]
 fn own_clients_of_a_deposed_leader_get_exact_replies() {
     depose_on_all_seeds().unwrap();

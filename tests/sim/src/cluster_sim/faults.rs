@@ -104,6 +104,10 @@ impl World {
         if self.plan.only.is_none() || self.machines.iter().all(keeps_running) {
             self.machines[machine].told_to_stop = self.machines[machine].is_up();
             self.add_to_all(machine, || QueuedInput::Shutdown);
+            // A second signal skips the drain and the hand-over, so replies are still owed.
+            if self.plan.buggify && self.outcome.stops % 2 == 1 {
+                self.add_to_all(machine, || QueuedInput::Shutdown);
+            }
         }
     }
 

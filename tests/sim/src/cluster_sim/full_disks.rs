@@ -1,15 +1,20 @@
-//! Tests that when only the leader's disk fills up, a node with free space takes over and remains
-//! the leader.
+//! Full disks in a cluster. If only the leader's disk fills up, a node with free space takes over
+//! and remains the leader. If the followers' disks fill up, the leader goes on serving reads.
 
 use faults::Fault;
+use replication::log::limits::SEGMENT_BYTES_MIN;
 
 use super::bounds::{MS, ask, connect, leader, others};
+use super::exactly_once::flat;
 use super::plan::Plan;
+use super::scripted::{check_scene, quiet_plan};
 use super::tests::plan;
 use super::world::World;
 use crate::planted::assert_detects;
 
 const SEEDS: u64 = 3;
+/// The deletions of this many keys exceed the room that a full node has.
+const KEYS: u64 = 1_000;
 
 fn write_for(world: &mut World, ns: u64, until: impl Fn(&World) -> bool) -> Result<bool, String> {
     let until_ns = world.now_ns + ns;
@@ -77,4 +82,52 @@ fn refusals_name_the_full_nodes() {
     assert!(error.contains(&expected), "{error}");
     let (error, full) = refusal(&["FAILOVER"]);
     assert!(error.contains(&format!("node {} is unfit to lead", full[0] + 1)), "{error}");
+}
+
+/// Deletions use up the room that full followers have left. The leader must stop before they do.
+fn delete_at_full_followers(seed: u64) -> Result<(), String> {
+    let mut world = World::new(quiet_plan(seed))?;
+    for machine in 0..3 {
+        world.machines[machine].config.log_segment_bytes = 4 * SEGMENT_BYTES_MIN;
+        world.stop(machine, false, 1);
+    }
+    world.pass_time(3_000 * MS)?;
+    let first = leader(&world);
+    let client = world.open_client(first);
+    let key = |number| format!("{number:0>800}");
+    (0..KEYS).try_for_each(|it| world.run_ok(client, &format!("SET {} 1", key(it))))?;
+    fill_followers(&mut world, client)?;
+    for number in 0..KEYS {
+        match flat(&world.run_command(client, &format!("DEL {}", key(number)))?).as_str() {
+            "1" => {}
+            error if error.contains("deletions are refused") => break,
+            other => return Err(format!("DEL gets {other}")),
+        }
+    }
+    world.pass_time(3_000 * MS)?;
+    match flat(&world.run_command(client, &format!("GET {}", key(KEYS - 1)))?).as_str() {
+        "1" => {}
+        other => return Err(format!("GET gets {other}")),
+    }
+    world.machines.iter_mut().for_each(|machine| machine.disk_full_until_ns = 0);
+    world.pass_time(5_000 * MS)?;
+    world.run_ok(client, "SET other 1")
+}
+
+/// Fills the followers' disks, and writes until the leader refuses that.
+pub(super) fn fill_followers(world: &mut World, client: usize) -> Result<(), String> {
+    others(leader(world)).iter().for_each(|it| world.machines[*it].disk_full_until_ns = u64::MAX);
+    for _ in 0..10_000 {
+        world.pass_time(20 * MS)?;
+        let reply = world.run_command(client, &format!("SET filler {:0>2000}", 0))?;
+        if flat(&reply).starts_with("MISCONF") {
+            return Ok(());
+        }
+    }
+    Err("no write is refused".into())
+}
+
+#[test]
+fn reads_go_on_when_no_majority_has_room_for_deletions() {
+    check_scene(4, delete_at_full_followers, Fault::SpentQuorumIgnored, "client 0");
 }

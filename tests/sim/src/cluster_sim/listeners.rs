@@ -8,6 +8,7 @@ use faults::Fault;
 
 use super::bounds::{MS, leader, others};
 use super::exactly_once::{Writer, depose, flat, is_answered, run, start, tunnels_since};
+use super::full_disks::fill_followers;
 use super::scripted::{TIMEOUT_NS, check_scene, on_seeds};
 use super::world::World;
 
@@ -230,6 +231,32 @@ fn subscriber_that_returns_soon_gets_the_messages_that_had_no_receiver() {
 fn subscriber_that_returns_too_late_is_disconnected() {
     let scene = |seed| subscriber_is_absent(seed, 20_000 * MS).map(drop);
     check_scene(4, scene, Fault::BacklogAssumedWhole, "wrong messages");
+}
+
+/// The notice that messages are no longer logged is lost together with the leader.
+#[test]
+fn subscriber_that_has_missed_an_unlogged_message_is_disconnected() {
+    let scene = |seed| {
+        let mut world = start(seed, 3)?;
+        let (first, links) = (leader(&world), world.wires.ids());
+        let follower = others(first)[0];
+        let [subscriber, publisher] = [follower, first].map(|machine| world.open_client(machine));
+        world.run_command(subscriber, "SUBSCRIBE news")?;
+        let tunnel = tunnels_since(&mut world, &links)[0];
+        fill_followers(&mut world, publisher)?;
+        world.machines[follower].paused_until_ns = world.now_ns + 2_000 * MS;
+        (0..2).for_each(|end| world.on_broken(tunnel, end));
+        world.run_command(publisher, "PUBLISH news unlogged")?;
+        world.machines.iter_mut().for_each(|machine| machine.disk_full_until_ns = 0);
+        world.pass_time(1_900 * MS)?;
+        world.stop(first, false, 3_600_000 * MS);
+        world.pass_time(5_000 * MS)?;
+        match world.clients[subscriber].wire {
+            Some(_) => Err("the subscriber stays, and lacks a message".into()),
+            None => Ok(()),
+        }
+    };
+    check_scene(8, scene, Fault::UnloggedMessageHidden, "lacks a message");
 }
 
 #[test]

@@ -114,6 +114,8 @@ fn scan_continues_in_the_copy_of_a_shard_that_has_moved() {
 
         // Afterwards, the nodes together return each key once.
         world.pass_time(1_000 * MS)?;
+        // An order is refused while an earlier one is under way.
+        order(&mut world, &format!("NODES LEAD {} {}", SHARDS - 1, (machine + 1) % 3 + 1), 1_000)?;
         assert!(serving_machine(&world, SHARDS - 1) != Some(machine));
         let mut all = Vec::new();
         for machine in 0..3 {

@@ -400,13 +400,7 @@ fn subscribers_that_wait_for_a_local_read_survive_a_hand_over() {
 
 #[test]
 fn subscribers_outlast_a_hand_over_and_a_killed_leader() {
-    let (mut cluster, mut first, _) = start();
-    // A node that has just started cannot vouch for its backlog yet, unless it has led.
-    for next in [(first + 1) % 3, (first + 2) % 3] {
-        let failover = format!("FAILOVER TO 127.0.0.1 {}", cluster.peer_port(next));
-        first = cluster.hand_over(first, &failover).unwrap();
-        (0..3).filter(|it| *it != first).for_each(|it| cluster.await_close(it).unwrap());
-    }
+    let (mut cluster, first, _) = start();
     let mut listeners = everywhere(&cluster);
     for listener in &mut listeners {
         check(listener, "SUBSCRIBE a", confirmation("subscribe", "a", 1));

@@ -59,11 +59,23 @@ impl KeptInput {
         alloc_size(self.bytes.capacity())
     }
 
-    /// Drops the input before the last boundary whose earlier replies have all been sent.
+    /// Adds input that has arrived, or stops keeping any.
+    pub(crate) fn append(&mut self, input: &[u8], bytes_max: usize) {
+        match self.boundaries.is_empty() || self.bytes.len() + input.len() > bytes_max {
+            true => self.stop(),
+            false => self.bytes.extend_from_slice(input),
+        }
+    }
+
+    /// Drops the input before the last boundary whose earlier replies have all been sent. Waits
+    /// until that is half of the input, so that a deep pipeline is not moved again and again.
     pub(crate) fn trim(&mut self, sent_segments: u64) {
-        let passed = self.boundaries.iter().take_while(|it| it.segment_count <= sent_segments);
-        let Some(last) = passed.count().checked_sub(1).filter(|last| *last > 0) else { return };
+        let passed = self.boundaries.partition_point(|it| it.segment_count <= sent_segments);
+        let Some(last) = passed.checked_sub(1).filter(|last| *last > 0) else { return };
         let Boundary { offset, count, .. } = self.boundaries[last];
+        if offset < self.bytes.len() / 2 {
+            return;
+        }
         self.boundaries.drain(..last);
         self.boundaries.iter_mut().for_each(|boundary| boundary.offset -= offset);
         self.bytes.drain(..offset);

@@ -90,7 +90,8 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, DoubtCause
     // The kept input must agree with what the connection has consumed.
     let consumed_count = (count - boundary.count) as usize;
     if commands.len() != consumed_count + batched
-        || ends[consumed_count] + connection.query.len() != input.len()
+        || ends[consumed_count] + connection.query.received_bytes() != input.len()
+        || batched > 0 && connection.query.is_lent()
         || commands.iter().any(is_irregular)
     {
         return Err(DoubtCause::Unlogged);
@@ -254,8 +255,7 @@ impl FrozenClient {
             let args = command.repetition(core.context.now.mono_ns);
             write_command(&mut input, args.as_args().iter_from(0));
         }
-        input.extend_from_slice(connection.query.as_slice());
-        connection.query = input.into();
+        connection.query.prepend(input);
         connection.parser.reset();
         connection.replies.check.adjust(-(lost.len() as i64));
         connection.replies.order.has_read_ahead |= connection.reads_replica;

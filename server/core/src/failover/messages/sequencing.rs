@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use base::limits::{MESSAGE_BACKLOG_BYTES_MAX, MESSAGE_BACKLOG_BYTES_MIN};
 use base::machine::messages::{MessageRoute, Position};
+use faults::Fault;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
@@ -31,10 +32,7 @@ use crate::replica::lead::Serving;
 const SHARD: u16 = 0;
 
 fn backlog_bytes_max(context: &Context) -> usize {
-    match context.config.maxmemory_bytes as usize {
-        0 => MESSAGE_BACKLOG_BYTES_MAX,
-        limit => (limit / 64).clamp(MESSAGE_BACKLOG_BYTES_MIN, MESSAGE_BACKLOG_BYTES_MAX),
-    }
+    context.failover_bytes_max(MESSAGE_BACKLOG_BYTES_MIN, MESSAGE_BACKLOG_BYTES_MAX)
 }
 
 impl Pubsub {
@@ -82,7 +80,12 @@ impl Core {
             progress_due: (was_direct && pubsub.has_subscribers()).then_some(cursor),
             bytes_since_progress: 0,
             closing: None,
+            unlogged_gap: None,
+            released_gap: Position::default(),
         });
+        for (node, id) in std::mem::take(&mut pubsub.log.early_queries) {
+            self.on_clock(node, id, None);
+        }
         self.deliver_in_order();
     }
 
@@ -102,7 +105,7 @@ impl Core {
         let Some(mut sequencer) = self.pubsub.log.sequencer.take() else { return };
         while let Some((core, submissions)) = sequencer.waiting.pop_front() {
             let clients = submissions.iter().map(|submission| submission.conn).collect();
-            let mut unlogged = Vec::new();
+            let (mut unlogged, mut gap) = (Vec::new(), Position::default());
             let largest = submissions.iter().flat_map(|it| &it.publication).map(Publication::bytes);
             match largest.max() {
                 None => {}
@@ -113,12 +116,12 @@ impl Core {
                     submissions.iter().for_each(|it| self.log_submission(&mut sequencer, core, it))
                 }
                 Some(_) => {
-                    self.stop_logging_messages();
+                    gap = self.stop_logging_messages(&mut sequencer);
                     unlogged.extend(submissions.into_iter().filter_map(|it| it.publication));
                 }
             }
             let end = self.context.shared.messages.now();
-            sequencer.receipts.push_back(Receipt { end, core, clients, unlogged });
+            sequencer.receipts.push_back(Receipt { end, gap, core, clients, unlogged });
         }
         self.pubsub.log.sequencer = Some(sequencer);
     }
@@ -133,6 +136,7 @@ impl Core {
         let position = context.shared.messages.take();
         if context.shared.messages.route() == MessageRoute::Unlogged {
             context.shared.messages.set_route(MessageRoute::Logged);
+            sequencer.unlogged_gap = None;
             record::log_gap(shard, position.next());
             pubsub.log.backlog.raise_start(position.next());
             sequencer.announce_progress(position.next());
@@ -160,14 +164,27 @@ impl Core {
         self.close_large_touched();
     }
 
-    /// Tells all subscribers that no later leader can know what they have missed.
-    fn stop_logging_messages(&mut self) {
-        let Core { context, pubsub, .. } = self;
+    /// Tells all subscribers that no later leader can know what they have missed. That notice may
+    /// be lost with this leader, so one gap is logged too. Returns the position of that gap, for
+    /// which the unlogged messages must wait.
+    fn stop_logging_messages(&mut self, sequencer: &mut Sequencer) -> Position {
+        let Core { context, store, pubsub, .. } = self;
+        let gap = context.shared.messages.now().next();
         if context.shared.messages.route() == MessageRoute::Logged {
             context.shared.messages.set_route(MessageRoute::Unlogged);
-            pubsub.log.backlog.raise_start(context.shared.messages.now().next());
+            pubsub.log.backlog.raise_start(gap);
             pubsub.send_progress(context, None);
         }
+        // No leader of a read-only database takes a subscriber back.
+        if context.pause.is_read_only() || Fault::UnloggedMessageHidden.is_injected() {
+            return Position::default();
+        }
+        *sequencer.unlogged_gap.get_or_insert_with(|| {
+            let shard = store.shards.get_mut(SHARD.into()).expect("the shard is held here");
+            record::log_gap(shard, gap);
+            store.mark_touched(SHARD);
+            gap
+        })
     }
 
     pub(super) fn on_released_records(&mut self, records: Vec<Record>) {
@@ -177,10 +194,9 @@ impl Core {
                 Record::Message(position, publication) => log.backlog.insert(position, publication),
                 Record::Gap(position) => {
                     log.backlog.raise_start(position);
-                    let closing = log.sequencer.as_mut().map(|it| &mut it.closing);
-                    if let Some(closing) =
-                        closing.and_then(|it| it.take_if(|it| it.position == position))
-                    {
+                    let Some(sequencer) = &mut log.sequencer else { continue };
+                    sequencer.released_gap = sequencer.released_gap.max(position);
+                    if let Some(closing) = sequencer.closing.take_if(|it| it.position == position) {
                         context.shared.messages.end_absence(closing.absence_ends_ns);
                     }
                 }
@@ -196,6 +212,7 @@ impl Core {
         while !self.pubsub.is_full() {
             if let Some(receipt) = sequencer.receipts.front_mut()
                 && receipt.end <= sequencer.cursor
+                && receipt.gap <= sequencer.released_gap
             {
                 let Core { context, replication, pubsub, .. } = self;
                 receipt.unlogged.drain(..).for_each(|it| _ = pubsub.publish_on_node(context, it));
@@ -262,6 +279,7 @@ impl Core {
                 let answer = [&id.to_le_bytes()[..], &now.encode(), &[MESSAGE_CLOCK]].concat();
                 replication.links.send(node, ShardId(SHARD), &answer);
             }
+            (None, None) => _ = log.early_queries.insert(node, id),
             (Some(position), _) if log.clock_query.is_some_and(|(asked, _)| asked == id) => {
                 log.clock_query = None;
                 log.backlog.is_start_known = true;

@@ -1,7 +1,8 @@
 //! The recent messages of a cluster, in the order of their positions. Every node's coordinator
 //! keeps them, because any node may become the leader to which subscribers return.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use base::machine::io::ConnId;
@@ -15,7 +16,8 @@ use crate::pubsub::directory::{Directory, Subscriber};
 
 #[derive(Default)]
 pub(crate) struct Backlog {
-    messages: BTreeMap<Position, Arc<Publication>>,
+    /// Sorted. Messages arrive nearly in order, so insertions move few others.
+    messages: VecDeque<(Position, Arc<Publication>)>,
     bytes: usize,
     /// Earlier messages may be missing.
     start: Position,
@@ -30,11 +32,35 @@ pub(crate) struct Backlog {
 impl Backlog {
     pub(crate) fn insert(&mut self, position: Position, publication: Arc<Publication>) {
         self.bytes += publication.bytes();
-        self.bytes -= self.messages.insert(position, publication).map_or(0, |old| old.bytes());
+        match self.find(position) {
+            Ok(at) => {
+                self.bytes -= std::mem::replace(&mut self.messages[at].1, publication).bytes()
+            }
+            Err(at) => self.messages.insert(at, (position, publication)),
+        }
     }
 
     pub(crate) fn get(&self, position: Position) -> Option<&Arc<Publication>> {
-        self.messages.get(&position)
+        Some(&self.messages[self.find(position).ok()?].1)
+    }
+
+    /// The index that a position has, or would have. Recent positions usually need no search,
+    /// because their numbers have no gaps.
+    fn find(&self, position: Position) -> Result<usize, usize> {
+        let len = self.messages.len();
+        let Some((last, _)) = self.messages.back().filter(|(last, _)| position <= *last) else {
+            return Err(len);
+        };
+        let guess = (len - 1).wrapping_sub(last.number.wrapping_sub(position.number) as usize);
+        match self.messages.get(guess) {
+            Some((found, _)) if *found == position => Ok(guess),
+            _ => self.messages.binary_search_by_key(&position, |(it, _)| *it),
+        }
+    }
+
+    fn indexes(&self, first: Position, end: Position) -> Range<usize> {
+        let [first, end] = [first, end].map(|it| self.find(it).unwrap_or_else(|at| at));
+        first..end
     }
 
     /// Records that messages before this position may be missing.
@@ -45,10 +71,9 @@ impl Backlog {
     /// Drops the oldest messages until the rest fits, except for those from `kept` on.
     pub(crate) fn trim(&mut self, bytes_max: usize, kept: Option<Position>) {
         while self.bytes > bytes_max
-            && let Some(first) = self.messages.first_entry()
-            && kept.is_none_or(|kept| *first.key() < kept)
+            && let Some((position, publication)) =
+                self.messages.pop_front_if(|(first, _)| kept.is_none_or(|kept| *first < kept))
         {
-            let (position, publication) = first.remove_entry();
             self.bytes -= publication.bytes();
             self.raise_start(position.next());
         }
@@ -76,7 +101,7 @@ impl Backlog {
         subscriptions.iter().for_each(|(kind, name, _)| directory.add(kind, name, subscriber));
         let mut copies = Vec::new();
         for position in self.candidates(subscriptions, first.min(end), end) {
-            let Some(publication) = self.messages.get(&position) else { continue };
+            let Some(publication) = self.get(position) else { continue };
             let has_begun = |(kind, name): &(Kind, Name)| {
                 subscriptions.since(*kind, name).is_some_and(|since| since <= position)
             };
@@ -97,10 +122,10 @@ impl Backlog {
         end: Position,
     ) -> Vec<Position> {
         if subscriptions.count(Kind::Pattern) > 0 {
-            return self.messages.range(first..end).map(|(position, _)| *position).collect();
+            return self.messages.range(self.indexes(first, end)).map(|it| it.0).collect();
         }
         let indexed_end = std::mem::replace(&mut self.indexed_end, end);
-        for (position, publication) in self.messages.range(indexed_end..end) {
+        for (position, publication) in self.messages.range(self.indexes(indexed_end, end)) {
             self.by_channel.entry(publication.channel().into()).or_default().push(*position);
         }
         let lists = subscriptions.iter().filter_map(|(_, name, _)| self.by_channel.get(name));

@@ -19,6 +19,7 @@ use base::limits::TUNNEL_SILENCE_NS_MAX;
 use base::machine::messages::{MessageRoute, Position};
 use engine::effect::outcome::for_each_outcome;
 use faults::Fault;
+use replication::group::NodeId;
 
 use self::backlog::Backlog;
 use self::sequencer::Sequencer;
@@ -39,6 +40,8 @@ pub(crate) struct MessageLog {
     pub sequencer: Option<Sequencer>,
     /// The id of the query for the leader's position, and when the query is repeated.
     pub clock_query: Option<(u64, u64)>,
+    /// The ids of the queries that came before this node could lead, by the node that has asked.
+    pub early_queries: BTreeMap<NodeId, u64>,
 }
 
 impl MessageLog {

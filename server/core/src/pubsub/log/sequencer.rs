@@ -22,11 +22,16 @@ pub(crate) struct Sequencer {
     pub progress_due: Option<Position>,
     pub bytes_since_progress: usize,
     pub closing: Option<Closing>,
+    /// The gap that precedes the messages which bypass the log at present.
+    pub unlogged_gap: Option<Position>,
+    /// The highest position of a released gap.
+    pub released_gap: Position,
 }
 
-/// Submissions that are confirmed once the cursor has reached `end`.
+/// Submissions that are confirmed once the cursor has reached `end`, and `gap` is released.
 pub(crate) struct Receipt {
     pub end: Position,
+    pub gap: Position,
     pub core: u16,
     pub clients: Vec<ConnId>,
     /// The messages that the log could not take.

@@ -12,6 +12,7 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::log::Shortage;
 
+use super::Lack;
 use super::limits::{SLOW_DRAIN_NS_MAX, UNFIT_REPORT_TTL_NS};
 use super::slow_disk::is_far_slower;
 use crate::context::{COORDINATOR, Context};
@@ -47,7 +48,22 @@ impl Replication {
         self.is_eligible(context, node) && self.membership.demotion_reason(node).is_none()
     }
 
-    /// Reports changes in the state of this core's log to the coordinator, during housekeeping.
+    /// Runs in every turn of a cluster node. The last room in a log lasts only for a few writes, so
+    /// the news of its end must not wait for a timer, here or at the leader.
+    #[inline]
+    pub(crate) fn watch_log_room(&mut self, context: &mut Context, store: &mut Store) {
+        let is_spent = store.log.as_ref().is_some_and(|log| log.spent_for().is_some());
+        if is_spent != self.membership.fitness.reported.is_spent {
+            self.report_disk(context, store);
+        }
+        if std::mem::take(&mut self.membership.fitness.has_news) {
+            self.drive_fitness(context);
+        }
+        store.is_quorum_spent = self.membership.view.ranking.is_quorum_spent
+            && !Fault::SpentQuorumIgnored.is_injected();
+    }
+
+    /// Reports changes in the state of this core's log to the coordinator.
     pub(crate) fn report_disk(&mut self, context: &mut Context, store: &Store) {
         let Some(log) = store.log.as_ref().filter(|_| self.replicas.is_grouped()) else { return };
         let (now_ns, fitness) = (context.now.mono_ns, &mut self.membership.fitness);
@@ -58,7 +74,8 @@ impl Replication {
         let cannot_grow = log.is_gone() || log.lack().is_some();
         fitness.full_since_ns = cannot_grow.then(|| fitness.full_since_ns.unwrap_or(now_ns));
         let is_full = fitness.full_since_ns.is_some_and(|since_ns| now_ns >= since_ns + delay_ns);
-        let report = DiskReport { is_full, latency_us: fitness.meter.latency_us(now_ns) };
+        let (is_spent, latency_us) = (log.spent_for().is_some(), fitness.meter.latency_us(now_ns));
+        let report = DiskReport { is_full, is_spent, latency_us };
         if report != std::mem::replace(&mut fitness.reported, report) {
             match context.is_coordinator() {
                 true => self.membership.on_disk_report(COORDINATOR, report),
@@ -88,15 +105,17 @@ impl Replication {
             }
             None => tracing::info!("this node is fit to lead again"),
         }
-        // A node that cannot even catch up must not stop the others at each of its attempts.
-        let is_outgrown = self.membership.fitness.is_outgrown && self.membership.health.was_synced;
-        let was_outgrown =
-            std::mem::replace(&mut self.membership.fitness.has_announced_outgrown, is_outgrown);
-        if is_due || has_changed || is_outgrown != was_outgrown {
+        let fitness = &mut self.membership.fitness;
+        let lack = Lack {
+            // A node that cannot even catch up must not stop the others at each of its attempts.
+            is_outgrown: fitness.is_outgrown && self.membership.health.was_synced,
+            is_spent: fitness.disks_by_core.values().any(|report| report.is_spent),
+        };
+        if std::mem::replace(&mut fitness.announced_lack, lack) != lack || is_due || has_changed {
             self.membership.announce_fitness(&mut self.links, reason);
         }
         self.membership.fitness.unfit_peers.retain(|_, (_, until_ns)| now_ns < *until_ns);
-        self.membership.fitness.outgrown_peers.retain(|_, until_ns| now_ns < *until_ns);
+        self.membership.fitness.lacking_peers.retain(|_, (_, until_ns)| now_ns < *until_ns);
         self.membership.fitness.ranking = self.rank_nodes(context);
         if self.membership.fitness.ranking != self.membership.view.ranking {
             self.broadcast_cluster_view(context);
@@ -124,7 +143,8 @@ impl Replication {
                 .local_unfit_reason(context.now.mono_ns, UNFIT_REPORT_TTL_NS)
                 .map(|it| (local_node, it)),
         );
-        let has_outgrown_peer = !self.membership.fitness.outgrown_peers.is_empty();
+        let lacking_peers = &self.membership.fitness.lacking_peers;
+        let has_outgrown_peer = lacking_peers.values().any(|(lack, _)| lack.is_outgrown);
         if unfit.is_empty() {
             return FitnessRanking { has_outgrown_peer, ..FitnessRanking::default() };
         }
@@ -142,7 +162,12 @@ impl Replication {
         let full_count =
             voters.iter().filter(|node| unfit.get(node) == Some(&UnfitReason::DiskFull)).count();
         let is_out_of_space = full_count > 0 && 2 * full_count >= voters.len();
+        let is_spent = |node: &NodeId| lacking_peers.get(node).is_some_and(|it| it.0.is_spent);
+        let has_room =
+            |node: &&NodeId| **node == local_node || self.links.is_heard(**node) && !is_spent(node);
         FitnessRanking {
+            is_quorum_spent: voters.iter().any(is_spent)
+                && 2 * voters.iter().filter(has_room).count() <= voters.len(),
             unfit,
             mildest_reason: mildest_reason.unwrap_or(Some(UnfitReason::DiskFull)),
             is_quorum_disk_full: is_out_of_space,
@@ -173,7 +198,8 @@ impl Membership {
     }
 
     pub(crate) fn on_disk_report(&mut self, core: u16, report: DiskReport) {
-        self.fitness.disks_by_core.insert(core, report);
+        let before = self.fitness.disks_by_core.insert(core, report).unwrap_or_default();
+        self.fitness.has_news |= before.is_spent != report.is_spent;
     }
 
     pub(crate) fn has_outgrown_peer(&self) -> bool {
@@ -188,10 +214,12 @@ impl Membership {
     pub(crate) fn on_fitness(&mut self, context: &Context, node: NodeId, message: &[u8]) {
         let fitness = &mut self.fitness;
         let until_ns = context.now.mono_ns + UNFIT_REPORT_TTL_NS;
-        if let [_, _, _, _, _, is_outgrown, .., FITNESS] = *message {
-            if is_outgrown == 0 {
-                fitness.outgrown_peers.remove(&node);
-            } else if fitness.outgrown_peers.insert(node, until_ns).is_none() {
+        if let [_, _, _, _, _, is_outgrown, ref rest @ .., FITNESS] = *message {
+            let lack = Lack { is_outgrown: is_outgrown == 1, is_spent: rest.first() == Some(&1) };
+            let before = fitness.lacking_peers.insert(node, (lack, until_ns));
+            let (before, _) = before.unwrap_or_default();
+            fitness.has_news |= before.is_spent != lack.is_spent;
+            if lack.is_outgrown && !before.is_outgrown {
                 tracing::warn!(
                     node = node.0,
                     "refusing writes: the data fills the memory of another node. Delete keys, or \
@@ -248,8 +276,8 @@ impl Membership {
     fn announce_fitness(&mut self, links: &mut Links, reason: Option<UnfitReason>) {
         let [a, b, c, d] = self.fitness.latency_us.to_le_bytes();
         let code = reason.map_or(0, |it| it as u8);
-        let is_outgrown = self.fitness.has_announced_outgrown.into();
-        self.send_to_all(links, &[code, a, b, c, d, is_outgrown, FITNESS]);
+        let Lack { is_outgrown, is_spent } = self.fitness.announced_lack;
+        self.send_to_all(links, &[code, a, b, c, d, is_outgrown.into(), is_spent.into(), FITNESS]);
     }
 
     pub(crate) fn send_to_all(&mut self, links: &mut Links, message: &[u8]) {
@@ -262,8 +290,8 @@ impl Membership {
 
     /// The resource shortage, on this node or a majority, that blocks writes which add data.
     pub(crate) fn log_shortage(&self, store: &Store) -> Option<Shortage> {
-        let quorum_shortage = self.view.ranking.is_quorum_disk_full.then_some(Shortage::Space);
-        store.log.as_ref()?.full_for().or(quorum_shortage)
+        let is_quorum_full = self.view.ranking.is_quorum_disk_full || store.is_quorum_spent;
+        store.log.as_ref()?.full_for().or(is_quorum_full.then_some(Shortage::Space))
     }
 
     /// The error for a write refused because of [`Self::log_shortage`].

@@ -82,10 +82,21 @@ pub struct Fitness {
     peer_latencies_us: BTreeMap<NodeId, u32>,
     /// This node's data fills its memory.
     is_outgrown: bool,
-    has_announced_outgrown: bool,
-    /// The peers that have said so of themselves, and when each report expires.
-    outgrown_peers: BTreeMap<NodeId, u64>,
+    announced_lack: Lack,
+    /// A log has run out of room, or has room again, since the last assessment.
+    has_news: bool,
+    /// What each peer has said of itself, and when its report expires.
+    lacking_peers: BTreeMap<NodeId, (Lack, u64)>,
     pub(super) ranking: FitnessRanking,
     next_gossip_ns: u64,
     next_handover_ns: u64,
+}
+
+/// What a node has no room for. A follower cannot refuse entries, so its leader refuses commands.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Lack {
+    /// Its data fills its memory.
+    is_outgrown: bool,
+    /// Its log has hardly any room left, even for deletions.
+    is_spent: bool,
 }

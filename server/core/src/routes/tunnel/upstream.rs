@@ -289,14 +289,13 @@ impl Tunnels {
                 connection.replies.check.adjust(-i64::from(connection.replays.len() <= 1));
             }
             connection.reply_mode = ReplyMode::On;
-            replay.extend_from_slice(connection.query.as_slice());
-            connection.query = replay.into();
+            connection.query.prepend(replay);
             connection.parser.reset();
             connection.needs_bytes = false;
         }
         self.end_tunnel(context, connection);
         connection.replies.kept.stop();
-        connection.keep_for_deposition(&[], context.now.mono_ns);
+        connection.keep_for_deposition(&[], context.kept_input_bytes_max(), context.now.mono_ns);
     }
 
     /// Disconnects the client after its buffered replies are sent.

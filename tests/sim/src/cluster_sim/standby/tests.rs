@@ -154,14 +154,21 @@ fn demoted_primary_keeps_its_data_although_the_next_archive_has_a_gap() {
 
 /// The primary's archive is damaged from `delay_ticks` after its demotion, until a later base.
 fn switch_back_across_gap(delay_ticks: u64) -> Result<(), String> {
-    let mut pair = pair_without_faults(300)?;
-    pair.switch()?;
-    let demotion = prepare_switch(&mut pair)?;
-    let (leader, _) = status(&pair.primary).ok_or("no leader")?;
-    pair.primary.add_to_all(leader, || QueuedInput::Role(demotion.clone()));
-    (0..delay_ticks).try_for_each(|_| pair.tick())?;
+    let demote = |first_ticks| -> Result<Pair, String> {
+        let mut pair = pair_without_faults(300)?;
+        (0..first_ticks).try_for_each(|_| pair.tick())?;
+        pair.switch()?;
+        let demotion = prepare_switch(&mut pair)?;
+        let (leader, _) = status(&pair.primary).ok_or("no leader")?;
+        pair.primary.add_to_all(leader, || QueuedInput::Role(demotion.clone()));
+        (0..delay_ticks).try_for_each(|_| pair.tick())?;
+        Ok(pair)
+    };
     let positions = |pair: &Pair| status(&pair.standby).map_or(Vec::new(), |it| it.1.shards);
-    assert!(positions(&pair).iter().any(|(_, it)| it.token.is_some()));
+    // A shard has a token only while no write has followed it, which depends on the timing.
+    let has_token = |pair: &Pair| positions(pair).iter().any(|(_, it)| it.token.is_some());
+    let found = (0..20).map(demote).find(|it| it.as_ref().map_or(true, has_token));
+    let mut pair = found.ok_or("no shard has a token")??;
 
     let newest = |pair: &Pair| Catalogue::newest_number(&pair.primary.hosts.store().inner);
     let lost = newest(&pair)?.ok_or("no archive")? + 1;
