@@ -65,6 +65,7 @@ REGRESSIONS = {
         "--seed 12642 --nodes 4 --shards 2 --cores 3 --buggify true --spreads"
     ),
     "a leader whose address a core lacks": "--swarm --seed 82000096 --seeds 1",
+    "messages at a demoted primary": "--swarm --seed 92000061 --seeds 1",
     "a paused command at a new leader": "--seed 3 --nodes 3",
     "a reader ahead of its follower": "--seed 1798712453906416312 --nodes 3",
     "a READONLY read that evicted": f"{SESSIONS} --seed 14000284 --seeds 2",

@@ -175,8 +175,7 @@ impl Core {
             pubsub.log.backlog.raise_start(gap);
             pubsub.send_progress(context, None);
         }
-        // No leader of a read-only database takes a subscriber back.
-        if context.pause.is_read_only() || Fault::UnloggedMessageHidden.is_injected() {
+        if Fault::UnloggedMessageHidden.is_injected() {
             return Position::default();
         }
         *sequencer.unlogged_gap.get_or_insert_with(|| {
