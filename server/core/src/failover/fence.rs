@@ -192,7 +192,7 @@ impl Core {
             OutcomeMessage::Skipped | OutcomeMessage::Split => {
                 let has_skipped = matches!(message, OutcomeMessage::Skipped);
                 if has_skipped {
-                    self.pubsub.log.on_entries_skipped();
+                    self.pubsub.log.on_messages_skipped();
                 }
                 for tunnel in self.clients.connections.iter_mut().flat_map(|it| &mut it.tunnel) {
                     // After a split, a later term no longer shows that the commands have ended.

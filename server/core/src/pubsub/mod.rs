@@ -43,6 +43,7 @@ use base::machine::io::ConnId;
 use deliver::{Delivery, DeliveryPass};
 use directory::Directory;
 use engine::classes::Classes;
+use faults::Fault;
 use listeners::Observers;
 use queues::{Pushes, UnreleasedEvents};
 use tracked::TrackingTables;
@@ -136,6 +137,10 @@ impl Pubsub {
 
     pub(crate) fn set_spans_nodes(&mut self, spans_nodes: bool) {
         self.spans_nodes = spans_nodes;
+        // Spread leaders log no messages.
+        if !Fault::UnloggedMessageHidden.is_injected() {
+            self.log.on_messages_skipped();
+        }
     }
 
     /// Whether all messages and events of this core are in their subscribers' buffers, on any core.

@@ -7,8 +7,11 @@ use engine::rng::Rng;
 use faults::Fault;
 
 use super::bounds::{MS, leader, others};
-use super::exactly_once::{Writer, depose, flat, is_answered, run, start, tunnels_since};
+use super::exactly_once::{
+    Writer, depose, flat, is_answered, run, scene_plan, start, tunnels_since,
+};
 use super::full_disks::fill_followers;
+use super::plan::Plan;
 use super::scripted::{TIMEOUT_NS, check_scene, on_seeds};
 use super::world::World;
 
@@ -257,6 +260,34 @@ fn subscriber_that_has_missed_an_unlogged_message_is_disconnected() {
         }
     };
     check_scene(8, scene, Fault::UnloggedMessageHidden, "lacks a message");
+}
+
+/// The subscriber's node is paused for the whole time in which the leaders are spread.
+#[test]
+fn subscriber_that_has_missed_a_message_of_spread_leaders_is_disconnected() {
+    let scene = |seed| {
+        let mut world =
+            World::with_leader(Plan { shards: 4, redirects: true, ..scene_plan(seed, 5) })?;
+        let (first, links) = (leader(&world), world.wires.ids());
+        let follower = others(first)[0];
+        let subscriber = world.open_client(follower);
+        world.run_command(subscriber, "SUBSCRIBE news")?;
+        let tunnel = tunnels_since(&mut world, &links)[0];
+        world.machines[follower].paused_until_ns = u64::MAX;
+        (0..2).for_each(|end| world.on_broken(tunnel, end));
+        for command in ["NODES SPREAD 5", "PUBLISH news unlogged", "NODES TOGETHER"] {
+            let client = world.open_client(leader(&world));
+            assert!(["OK", "0"].contains(&flat(&world.run_command(client, command)?).as_str()));
+            world.pass_time(3_000 * MS)?;
+        }
+        world.machines[follower].paused_until_ns = 0;
+        world.pass_time(10_000 * MS)?;
+        match world.clients[subscriber].wire {
+            Some(_) => Err("the subscriber stays, and lacks a message".into()),
+            None => Ok(()),
+        }
+    };
+    check_scene(4, scene, Fault::UnloggedMessageHidden, "lacks a message");
 }
 
 #[test]

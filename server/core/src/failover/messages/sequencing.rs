@@ -65,10 +65,11 @@ impl Core {
         let clock = &context.shared.messages;
         let was_direct = clock.route() == MessageRoute::Direct;
         clock.begin_term(context.first_shard_term.0);
-        let (cursor, backlog) = (clock.now(), &mut pubsub.log.backlog);
-        if !std::mem::replace(&mut backlog.is_start_known, true) {
-            backlog.raise_start(cursor);
+        if !std::mem::replace(&mut pubsub.log.backlog.is_start_known, true) {
+            // The start must lie beyond all cursors, which after spread leaders may have this term.
+            pubsub.log.backlog.raise_start(clock.take().next());
         }
+        let cursor = clock.now();
         expect_subscribers(context);
         clock.set_route(if is_logged { MessageRoute::Logged } else { MessageRoute::Unlogged });
         pubsub.log.sequencer = Some(Sequencer {

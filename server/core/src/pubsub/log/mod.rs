@@ -61,8 +61,8 @@ impl MessageLog {
         for_each_outcome(payload, |it| queue.extend(Record::decode(it).map(|it| (index, it))));
     }
 
-    /// Call this at the coordinator once a shard has skipped entries, which may have had messages.
-    pub(crate) fn on_entries_skipped(&mut self) {
+    /// Call this at the coordinator if messages may have passed this node by.
+    pub(crate) fn on_messages_skipped(&mut self) {
         self.backlog.is_start_known = false;
         self.clock_query = None;
     }
