@@ -272,6 +272,9 @@ fn parse_value(reply: &Reply) -> Result<Option<u64>, String> {
     }
 }
 
+/// In the error for a command whose reply is lost, before a write that has survived.
+pub(crate) const OVERTAKEN: &str = "lost before it replied";
+
 /// The refusal reason for an aborted EXEC.
 pub(crate) const WATCHED: &str = "a watched key has changed";
 

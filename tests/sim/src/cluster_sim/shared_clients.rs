@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use server_core::failover::lead::IN_DOUBT;
 
 use super::client::Client;
-use super::operation::{STANDBY_LOADING, refusal};
+use super::operation::{OVERTAKEN, STANDBY_LOADING, refusal};
 use super::sessions::Role;
 use super::talk::redirect_target;
 use super::wires::End;
@@ -110,7 +110,7 @@ impl World {
         let is_unordered = self.plan.features.choice(Feature::OrderedWrites) == Some(false);
         let causes = [
             (IN_DOUBT, !self.has_only_hand_overs()),
-            ("lost before it replied", is_unordered && !self.has_only_hand_overs()),
+            (OVERTAKEN, is_unordered && !self.has_only_hand_overs()),
             ("OOM ", self.plan.features.has(Feature::Eviction)),
             ("MISCONF ", self.may_have_lacked_space()),
             ("BUSY ", self.may_be_busy()),

@@ -9,10 +9,11 @@ use server_core::failover::lead::IN_DOUBT;
 use super::client::PendingOperation;
 use super::history::{Completion, Observed, Record};
 use super::operation::{
-    LISTS, Operation, STANDBY_LOADING, UNALIGNED, WATCHED, has_refused_script, refusal,
+    LISTS, OVERTAKEN, Operation, STANDBY_LOADING, UNALIGNED, WATCHED, has_refused_script, refusal,
 };
 use super::wires::{End, Parcel};
 use super::world::{Event, World};
+use crate::features::Feature;
 use crate::sim::client::Reply;
 use crate::sim::node::QueuedInput;
 
@@ -409,8 +410,9 @@ impl World {
             return Ok(());
         }
         let mut reconnect_to = None;
-        for pending in self.clients[client].on_bytes(bytes)? {
-            match self.on_reply(client, &pending)? {
+        let answered = self.clients[client].on_bytes(bytes)?;
+        for (position, pending) in answered.iter().enumerate() {
+            match self.on_reply(client, pending, &answered[position + 1..])? {
                 Some(text) if text.starts_with("MOVED ") => {
                     self.check_moved_port(client, &text)?;
                     self.clients[client].moved_to = redirect_target(&text)
@@ -451,11 +453,22 @@ impl World {
         text.ends_with(&format!(":{port}")).then_some(()).ok_or(format!("not core {owner}: {text}"))
     }
 
+    /// Whether a failover may keep a later write of this client, and lose the entry of the command
+    /// that is being answered. That needs several shards that are not ordered.
+    fn may_overtake(&self, client: usize, answered_next: &[PendingOperation]) -> bool {
+        let mut later = answered_next.iter().chain(&self.clients[client].asked);
+        self.plan.features.choice(Feature::OrderedWrites) == Some(false)
+            && !self.has_only_hand_overs()
+            && self.machines[self.clients[client].machine].shards() > 1
+            && later.any(|later| later.operation.is_some_and(|it| it.writes()))
+    }
+
     /// Records a reply. Returns its error if the client should try another node.
     fn on_reply(
         &mut self,
         client: usize,
         pending: &PendingOperation,
+        answered_next: &[PendingOperation],
     ) -> Result<Option<String>, String> {
         if pending
             .replies
@@ -474,7 +487,15 @@ impl World {
             let is_ok = matches!(first_reply, Reply::Simple(_));
             return is_ok.then_some(None).ok_or(format!("READONLY was answered {first_reply:?}"));
         };
-        if let Some(text) = refusal(&pending.replies, self.plan.features)? {
+        let refusal = match pending.replies.last() {
+            Some(Reply::Error(text))
+                if text.contains(OVERTAKEN) && self.may_overtake(client, answered_next) =>
+            {
+                Some(text.as_str())
+            }
+            _ => refusal(&pending.replies, self.plan.features)?,
+        };
+        if let Some(text) = refusal {
             let is_for_readers = text.starts_with(UNALIGNED)
                 || text.starts_with(STANDBY_LOADING) && !self.is_standby();
             if is_for_readers && !self.clients[client].reader {
