@@ -33,24 +33,24 @@ planted! {
     LargeEntryRepeated 0 NO_PROGRESS
     LeaseForEver 22 WRONG_DATA
     AnswersUncommitted 2 WRONG_DATA
-    RepliesUnleased 198 WRONG_DATA
-    EffectsKept 101 WRONG_DATA
+    RepliesUnleased 226 WRONG_DATA
+    EffectsKept 104 WRONG_DATA
     AppliesUncommitted 3 WRONG_DATA
-    DecidedAhead 7 "which had been decided"
+    DecidedAhead 8 "which had been decided"
     ServesAtOnce 0 WRONG_DATA
     FollowerAnswers 1 WRONG_DATA
     EndForgotten 1 WRONG_DATA
-    OpenTaken 4 WRONG_DATA
-    DirectoriesUnchecked 71 NO_PROGRESS
-    TunnelRepeats 242 WRONG_DATA
-    WatchForgotten 75 WRONG_DATA
-    LeasesToldKept 355 WRONG_DATA
-    RemovesAnyway 68 NO_PROGRESS
+    OpenTaken 33 WRONG_DATA
+    DirectoriesUnchecked 83 NO_PROGRESS
+    TunnelRepeats 249 WRONG_DATA
+    WatchForgotten 77 WRONG_DATA
+    LeasesToldKept 395 WRONG_DATA
+    RemovesAnyway 69 NO_PROGRESS
     ReceivedUnchecked 114 "no valid checkpoint reaches it"
     ServesUnraised 1 "serves at version"
-    VersionsUnchecked 215 "requires version"
+    VersionsUnchecked 260 "requires version"
     CheckpointUnsynced 0 "damaged: "
-    HandoverUndrained 41 "its client was cut off"
+    HandoverUndrained 45 "its client was cut off"
     ExpiryUnlogged 0 WRONG_DATA
     JsonEditUnlogged 0 WRONG_DATA
     BloomEditUnlogged 0 WRONG_DATA
@@ -60,66 +60,66 @@ planted! {
     EventUnlogged 0 WRONG_DATA
     RollbackSkipped 0 "extension types disagree"
     FollowerUnindexed 1 "search: "
-    SearchUnfenced 11 "search: "
+    SearchUnfenced 18 "search: "
     SearchPartial 2 "search: "
     FollowerExpires 1 WRONG_DATA
-    SendsOnlyServing 49 NO_PROGRESS
-    PiecesMixed 633 "no valid checkpoint reaches it"
-    FirstEntryIgnored 51 WRONG_DATA
+    SendsOnlyServing 54 NO_PROGRESS
+    PiecesMixed 655 "no valid checkpoint reaches it"
+    FirstEntryIgnored 70 WRONG_DATA
     OwnEntryUncounted 1 "not within|an entry that was never closed"
-    FullAwaitsMarker 10 NO_PROGRESS
-    MarkerUnsaid 10 NO_PROGRESS
+    FullAwaitsMarker 18 NO_PROGRESS
+    MarkerUnsaid 11 NO_PROGRESS
     ReplayOvertaken 143 "was answered|not a value"
-    OutIgnored 52 "has too many holders"
+    OutIgnored 80 "has too many holders"
     LeavesAlone 1094 NO_PROGRESS
-    WaitingQueued 119 "was answered"
+    WaitingQueued 225 "was answered"
     AskersUnseen 4 NO_PROGRESS
     ShorterAtOnce 5417 WRONG_DATA
-    StartsUnchecked 37 NO_PROGRESS
+    StartsUnchecked 38 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
     HeardUnreleased 17 "was heard at"
-    NotifiedUnreleased 3 "marks, of which"
+    NotifiedUnreleased 4 "marks, of which"
     CacheOutlivesLeader 181 "a cache keeps old values"
     WitnessForgotten 298 "several keys: "
     MovedToOwnCore 0 "not core "
     MovedUnnoted 0 "without its redirected commands"
-    DoubtDenied 204 WRONG_DATA
+    DoubtDenied 207 WRONG_DATA
     GrowsUndrained 42 "Raft groups start only after"
     GrowsUndecided 51 WRONG_DATA
     AsideUnchecked 176 WRONG_DATA
     RevokedUnconfirmed 10 "was taken away|was granted"
     RevokedOnOneCore 4 "was taken away|was granted"
     ReadsUnaligned 10 "a read sees half a transaction"
-    CheckpointUnaligned 20 "a read sees half a transaction"
-    ScriptsUnshared 17 "has lost its script"
+    CheckpointUnaligned 21 "a read sees half a transaction"
+    ScriptsUnshared 26 "has lost its script"
     SettingsIgnored 0 "a write ran with"
-    EventRepeated 18 "was recorded twice"
-    WritesUnleased 290 "a write ran with"
-    TokenOutlivesExpiry 24 "has expired, and it is served"
-    VotesUnarchived 106 "has a gap"
-    GapUnrecorded 113 "and the leader had"
-    BaseTooEarly 4 "is missing"
+    EventRepeated 19 "was recorded twice"
+    WritesUnleased 309 "a write ran with"
+    TokenOutlivesExpiry 28 "has expired, and it is served"
+    VotesUnarchived 124 "has a gap"
+    GapUnrecorded 160 "and the leader had"
+    BaseTooEarly 5 "is missing"
     TimeGoesBack 15 "the time of Cut"
     ArchivesUndecided 16 "restored with other data"
-    MembershipResetsSettings 7 "the founder's setting"
-    NamesForgotten 0 NO_PROGRESS
-    VotesUnmet 12 "leads without its directory"
-    MembershipUnmarked 20 "without a replica"
-    LivingNodeReplaced 37 "it was always heard"
-    ReplacedTooEarly 1 "copies of shard"
-    DeadReplicasKept 18 "healing: not within"
+    MembershipResetsSettings 8 "the founder's setting"
+    NamesForgotten 3 NO_PROGRESS
+    VotesUnmet 15 "leads without its directory"
+    MembershipUnmarked 21 "without a replica"
+    LivingNodeReplaced 49 "it was always heard"
+    ReplacedTooEarly 5 "copies of shard"
+    DeadReplicasKept 23 "healing: not within"
     PinsUnchecked 1 "another key than its pin"
     ReadsWithoutCopy 6 WRONG_DATA
     VacantTakesEntries 0 WRONG_DATA
-    ShardUnleased 372 WRONG_DATA
+    ShardUnleased 446 WRONG_DATA
     ShardAnswersKept 28 WRONG_DATA
-    SpreadUnsettled 183 WRONG_DATA
-    SplitUnawaited 181 WRONG_DATA
+    SpreadUnsettled 202 WRONG_DATA
+    SplitUnawaited 223 WRONG_DATA
     CutUnheld 84 "is there without"
-    SplitTailUnarchived 3 "and the leader had|restored with other data|is there without"
-    SplitLogUnchecked 47 "was split at entry|another had|Register(|Pair(|Counter(|List("
-    SplitSettledEarly 131 "has no valid checkpoint"
-    StandbyRepeats 39 "differs from"
+    SplitTailUnarchived 6 "and the leader had|restored with other data|is there without"
+    SplitLogUnchecked 68 "was split at entry|another had|Register(|Pair(|Counter(|List("
+    SplitSettledEarly 156 "has no valid checkpoint"
+    StandbyRepeats 43 "differs from"
     PromotesEarly 1 "differs from cut"
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
     SealUnchecked 1 "a replaced primary takes a write"

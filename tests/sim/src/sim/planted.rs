@@ -39,9 +39,9 @@ planted! {
     CheckpointUnsynced 5 "damaged by a power cut"
     CheckpointUnreleased 1148 "are of different times"
     SegmentsReleasedEarly 52 LOST_ENTRIES
-    NoFallback 3 ".ckpt: corrupt"
+    NoFallback 8 ".ckpt: corrupt"
     LineJumped 427 "a changed key should have stopped|a value that is no more|possible were"
-    NotifiedUnreleased 13 "marks, of which"
+    NotifiedUnreleased 29 "marks, of which"
     UntrackedSilently 11 "a cache keeps old values"
     NoticesLeftAbroad 0 "a cache keeps old values"
     HomeForgets 9 "open.waiters.is_empty()"
@@ -58,13 +58,13 @@ planted! {
     PartsUnfenced 11 WRONG_DATA
     ReservedEntryClosed 30 "entry is not in its transaction"
     StrayKept 25 WRONG_DATA
-    PooledUnfenced 244 WRONG_DATA
+    PooledUnfenced 277 WRONG_DATA
     ReferenceKept 0 WRONG_DATA
     IncarnationShared 2 LOST_ENTRIES
     ReadersLeftBehind 0 "a cache keeps old values"
     JournalIgnored 4 LOST_PIECES
     JournalUnchecked 60 LOST_PIECES
-    JournaledOutOfOrder 10 LOST_PIECES
+    JournaledOutOfOrder 11 LOST_PIECES
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.
