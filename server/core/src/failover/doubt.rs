@@ -221,7 +221,7 @@ impl Core {
         if let Some(cause) = settlement.failure {
             return tunnels.give_up(context, waiting, connection, cause);
         }
-        tunnel.queue.count_loss();
+        tunnel.queue.count_loss(Some(ledger.term));
         tunnels.disconnect_upstream(context, waiting, connection, true);
         if !settlement.session_changes.is_empty() {
             self.apply_session_changes(connection, settlement.session_changes);

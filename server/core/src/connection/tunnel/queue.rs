@@ -11,6 +11,7 @@ use engine::command::table::find_command;
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
 use faults::Fault;
+use replication::ids::Term;
 
 use super::listens::UpstreamObserver;
 use super::muting::Muting;
@@ -53,8 +54,8 @@ pub struct ProxiedCommand {
     pub(crate) follows_caching: bool,
     /// An earlier leader may have run the command.
     pub(crate) is_repeated: bool,
-    /// The leaders that were lost while they had this command, if it is costly.
-    pub(crate) loss_count: u8,
+    /// The share of [`BLAME_MAX`] that lost connections have given the command, if it is costly.
+    pub(crate) blame: u8,
     /// A read, which might overload the leader.
     pub reads: bool,
     /// The command is too cheap to have overloaded the leader.
@@ -107,6 +108,8 @@ pub struct Queue {
     /// so that a message to the leader can precede them.
     unsent_part_bytes: usize,
     answered_count: u64,
+    /// The term of shard 0 in which a connection was last lost with commands in flight.
+    last_lost_term: Option<Term>,
     /// The queued commands with `is_logged`.
     logged_count: usize,
     /// Those with `is_unloggable`.
@@ -115,6 +118,9 @@ pub struct Queue {
 
 /// A costly command is given up once this many leaders were lost with it. It may be the cause.
 const LOSSES_MAX: u8 = 3;
+/// A lost leader counts as much as this many connections whose leader has survived.
+const RESETS_PER_LOSS: u8 = 8;
+const BLAME_MAX: u8 = LOSSES_MAX * RESETS_PER_LOSS;
 /// Later commands of the connection run, so the code must be one that no library retries.
 const NOT_RETRIED: &str = "ERR The primary was lost repeatedly with this command. The command has \
                            changed nothing, and was not retried";
@@ -404,14 +410,18 @@ impl Queue {
         }
     }
 
-    /// Counts the loss of a leader against the commands in flight, which have changed nothing.
-    /// A command that is given up keeps its error in reply order.
-    pub(crate) fn count_loss(&mut self) {
+    /// Counts a lost connection against the commands in flight, which have changed nothing. They
+    /// were sent in `term`, if that is known. A command that is given up keeps its error in reply
+    /// order.
+    pub(crate) fn count_loss(&mut self, term: Option<Term>) {
+        let has_leader_survived =
+            std::mem::replace(&mut self.last_lost_term, term) == term && term.is_some();
         self.substitute(|item| {
             let is_costly = (item.reads || item.is_logged) && !item.is_cheap && !item.blocking;
-            item.loss_count += u8::from(is_costly);
+            let blame = if has_leader_survived && item.is_repeated { 1 } else { RESETS_PER_LOSS };
+            item.blame += blame * u8::from(is_costly);
             item.is_repeated = true;
-            (item.loss_count >= LOSSES_MAX).then(|| item.error(NOT_RETRIED))
+            (item.blame >= BLAME_MAX).then(|| item.error(NOT_RETRIED))
         });
     }
 

@@ -350,6 +350,7 @@ impl Tunnels {
         let is_outcome_known =
             known_not_run || !has_in_flight || Fault::TunnelRepeats.is_injected();
         let had_replies = tunnel.node().is_some() || tunnel.in_doubt_since_ns().is_some();
+        let term = tunnel.ledger.as_ref().map(|ledger| ledger.term);
         tunnel.reset_upstream();
         self.end_ledger(tunnel);
         if connection.subscribed_upstream && tunnel.resubscription.is_empty() {
@@ -366,7 +367,7 @@ impl Tunnels {
             return self.give_up(context, waiting, connection, DoubtCause::Overdue);
         }
         if !is_outcome_known {
-            tunnel.queue.count_loss();
+            tunnel.queue.count_loss(term);
         }
         connection.watch_lost |= tunnel.queue.rewind();
         tunnel.schedule_retry(context.now.mono_ns);

@@ -141,13 +141,13 @@ fn costly_reads_are_given_up_with_the_third_lost_primary() {
     queue.commands[3].reads = true;
     queue.take_unsent(usize::MAX);
     assert_eq!(answer(&mut queue, &["$-1\r\n"]), "$-1\r\n");
-    for _ in 0..2 {
-        queue.count_loss();
+    for term in [1, 2] {
+        queue.count_loss(Some(Term(term)));
         assert!(!queue.rewind());
         assert!(queue.take_unsent(usize::MAX).starts_with(b"two;KEYS"));
     }
     push(&mut queue, "GET later", read());
-    queue.count_loss();
+    queue.count_loss(Some(Term(3)));
     assert!(!queue.rewind());
     let rest =
         [b"two;".to_vec(), ["PING", "WAIT 1 0", "UNWATCH", "GET later"].map(command).concat()];
@@ -155,6 +155,23 @@ fn costly_reads_are_given_up_with_the_third_lost_primary() {
     let said = answer(&mut queue, &["+PONG\r\n", ":1\r\n", "+OK\r\n", "$1\r\nx\r\n"]);
     assert_eq!(said, format!("-{NOT_RETRIED}\r\n:1\r\n-{NOT_RETRIED}\r\n$1\r\nx\r\n"));
     assert!(queue.is_empty() && queue.bytes() == 0 && queue.session() == b"two;");
+}
+
+#[test]
+fn costly_read_outlasts_many_connections_to_one_leader() {
+    let losses_until_given_up = |term| {
+        let mut queue = Queue::default();
+        let read = ProxiedCommand { harmless: true, reads: true, ..ProxiedCommand::default() };
+        push(&mut queue, "KEYS *", read);
+        (0..100).position(|_| {
+            let is_given_up = queue.take_unsent(usize::MAX) == command("PING");
+            queue.count_loss(term);
+            queue.rewind();
+            is_given_up
+        })
+    };
+    assert_eq!(losses_until_given_up(Some(Term(1))), Some(17));
+    assert_eq!(losses_until_given_up(None), Some(3));
 }
 
 #[test]
