@@ -344,6 +344,10 @@ impl Packed {
 
     fn splice(&mut self, start: usize, end: usize, data: Option<&[u8]>) {
         let Some(data) = data else { return self.bytes.remove(start..end) };
+        // With lengths of one byte, only the data needs a call of `memcpy`.
+        if let Ok(size @ ..LONG) = u8::try_from(1 + data.len()) {
+            return self.bytes.splice(start..end, &[&[size - 1], data, &[size]]);
+        }
         let mut length = [LONG; 5];
         length[1..].copy_from_slice(&u32_bytes(data.len()));
         let length_bytes = if data.len() < usize::from(LONG) {

@@ -372,6 +372,7 @@ impl LogWriter {
     }
 
     /// The next thing to do now, if any; call until `None`.
+    #[inline]
     pub fn poll_operation(&mut self) -> Option<LogOperation> {
         if self.failed.is_some() {
             return None;
@@ -391,7 +392,12 @@ impl LogWriter {
         if self.in_flight.len() >= self.writes_in_flight_max || self.offset == 0 {
             return None;
         }
-        let bytes = self.waiting.front()?.buffer.len();
+        self.poll_write(self.waiting.front()?.buffer.len())
+    }
+
+    /// The write of the first waiting batch, which has `bytes`, if that is due.
+    #[inline(never)]
+    fn poll_write(&mut self, bytes: usize) -> Option<LogOperation> {
         let is_worthwhile =
             self.in_flight.back().is_none_or(|last| bytes >= last.bytes / NEXT_WRITE_PART);
         let is_worthwhile =
@@ -444,6 +450,7 @@ impl LogWriter {
 
     /// The first segment is asked for at once, the next one when half of this one is used or the
     /// batch that is next does not fit into it.
+    #[inline]
     fn poll_segment(&mut self) -> Option<LogOperation> {
         let next_len = self.waiting.front().map_or(0, |batch| batch.buffer.capacity() as u64);
         let due = self.offset == 0
@@ -454,9 +461,11 @@ impl LogWriter {
             || self.shortage.awaits_segment();
         let should_request =
             due && self.next_segment == NextSegment::NotRequested || self.needs_reserve();
-        if !should_request {
-            return None;
-        }
+        if should_request { self.request_segment() } else { None }
+    }
+
+    #[cold]
+    fn request_segment(&mut self) -> Option<LogOperation> {
         let (number, size_bytes) = (self.segment + 1, self.segment_bytes);
         // Recycle only the oldest segment, so that the numbers have no gap.
         let can_recycle = !self.removing && self.durable >= self.release_lsn;

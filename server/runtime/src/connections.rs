@@ -208,10 +208,15 @@ impl Connections {
 
     /// Notifies the machine of disconnects among the collected completions. Call before delivering
     /// any of them, while the slots still belong to those connections.
+    #[inline(always)]
     pub(crate) fn report_disconnects<M: Machine>(&mut self, machine: &mut M) {
-        if self.disconnects.is_empty() {
-            return;
+        if !self.disconnects.is_empty() {
+            self.drain_disconnects(machine);
         }
+    }
+
+    #[cold]
+    fn drain_disconnects<M: Machine>(&mut self, machine: &mut M) {
         for token in self.disconnects.drain(..) {
             let slot = &self.slots[token.index as usize];
             slot.assert_generation(token);

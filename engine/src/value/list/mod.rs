@@ -91,6 +91,7 @@ impl List {
         }
     }
 
+    #[inline(always)]
     pub fn push(&mut self, end: End, item: &[u8], limits: &EncodingLimits) {
         let item = &*Stored::of(item);
         self.expect(item.len(), limits);

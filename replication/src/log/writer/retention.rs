@@ -63,7 +63,9 @@ impl LogWriter {
     }
 
     /// All unneeded segments but one, which waits to be recycled, are removed, one after the other.
+    #[inline]
     pub(super) fn poll_removal(&mut self) -> Option<LogOperation> {
+        self.obsolete.front()?;
         let spare = usize::from(self.recyclable_segment().is_some());
         // Wait while an older segment may be being recycled, so that the numbers get no gap.
         let recycling = self.next_segment == NextSegment::Requested;

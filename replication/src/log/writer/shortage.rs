@@ -218,6 +218,7 @@ impl LogWriter {
     }
 
     /// Whether deletions now need the deferred segment.
+    #[inline]
     pub(super) fn needs_reserve(&self) -> bool {
         self.next_segment == NextSegment::Deferred && self.is_used_up()
     }

@@ -26,13 +26,18 @@ use crate::store::shortage::log_shortage;
 
 impl Core {
     /// Hands the effects of every touched shard to the log, one entry each.
+    #[inline(always)]
     pub(crate) fn close_entries(&mut self) {
         if self.store.transactions.has_linked() {
             self.store.seal_linked(&self.context);
         }
-        if self.store.touched.is_empty() && self.store.gate.is_idle() {
-            return;
+        if !self.store.touched.is_empty() || !self.store.gate.is_idle() {
+            self.close_touched_entries();
         }
+    }
+
+    #[inline(never)]
+    fn close_touched_entries(&mut self) {
         let mut touched = std::mem::take(&mut self.store.touched);
         touched.iter().for_each(|shard| self.close_one_entry(*shard));
         touched.retain(|shard| self.store.is_entry_pinned(*shard));

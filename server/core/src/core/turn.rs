@@ -316,6 +316,7 @@ impl Core {
     }
 
     /// Runs commands delayed by backpressure or the turn's budget, and some housekeeping.
+    #[inline(always)]
     fn run_stage(&mut self) {
         if self.client_moves.has_leaving() {
             client_move::hand_over(self);
@@ -355,6 +356,7 @@ impl Core {
 
     /// Turns this turn's changes into log entries, drives Raft, and resumes clients whose entries
     /// are released.
+    #[inline(always)]
     fn commit_stage(&mut self) {
         self.send_submissions();
         self.close_entries();

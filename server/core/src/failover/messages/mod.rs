@@ -99,11 +99,15 @@ impl Core {
     }
 
     /// Passes this turn's submissions to the coordinator.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn send_submissions(&mut self) {
-        if self.pubsub.log.submissions.is_empty() {
-            return;
+        if !self.pubsub.log.submissions.is_empty() {
+            self.send_some_submissions();
         }
+    }
+
+    #[inline(never)]
+    fn send_some_submissions(&mut self) {
         let (from, epoch) = (self.context.id, self.replication.leadership.epoch());
         let submissions = std::mem::take(&mut self.pubsub.log.submissions);
         if epoch.is_primary() {
