@@ -46,7 +46,7 @@ planted! {
     WatchForgotten 77 WRONG_DATA
     LeasesToldKept 395 WRONG_DATA
     RemovesAnyway 69 NO_PROGRESS
-    ReceivedUnchecked 114 "no valid checkpoint reaches it"
+    ReceivedUnchecked 196 "no valid checkpoint reaches it"
     ServesUnraised 1 "serves at version"
     VersionsUnchecked 260 "requires version"
     CheckpointUnsynced 0 "damaged: "
@@ -71,13 +71,13 @@ planted! {
     MarkerUnsaid 11 NO_PROGRESS
     ReplayOvertaken 143 "was answered|not a value"
     OutIgnored 80 "has too many holders"
-    LeavesAlone 1094 NO_PROGRESS
+    LeavesAlone 1172 NO_PROGRESS
     WaitingQueued 225 "was answered"
     AskersUnseen 4 NO_PROGRESS
-    ShorterAtOnce 5417 WRONG_DATA
+    ShorterAtOnce 6565 WRONG_DATA
     StartsUnchecked 38 NO_PROGRESS
     HoldersAssumed 0 "WAIT said"
-    HeardUnreleased 17 "was heard at"
+    HeardUnreleased 19 "was heard at"
     NotifiedUnreleased 4 "marks, of which"
     CacheOutlivesLeader 181 "a cache keeps old values"
     WitnessForgotten 298 "several keys: "
@@ -86,7 +86,7 @@ planted! {
     DoubtDenied 207 WRONG_DATA
     GrowsUndrained 42 "Raft groups start only after"
     GrowsUndecided 51 WRONG_DATA
-    AsideUnchecked 176 WRONG_DATA
+    AsideUnchecked 344 WRONG_DATA
     RevokedUnconfirmed 10 "was taken away|was granted"
     RevokedOnOneCore 4 "was taken away|was granted"
     ReadsUnaligned 10 "a read sees half a transaction"
@@ -205,8 +205,9 @@ pub(crate) fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         Fault::DecidedAhead => {
             Plan { shards: 3, cores: 1, transactions_percent: 75, operations: 600, ..hasty }
         }
+        // A logged message follows its write in any case, if both are in one shard.
         Fault::HeardUnreleased => {
-            Plan { tells: true, shards: 1, cores: 1, operations: 600, ..hasty }
+            Plan { tells: true, is_old: true, shards: 1, cores: 1, operations: 600, ..hasty }
         }
         Fault::FirstEntryIgnored => {
             let wide = Plan { shards: 3, cores: 1, buggify: true, clients: 12, ..hasty };
