@@ -80,7 +80,7 @@ planted! {
     HeardUnreleased 19 "was heard at"
     NotifiedUnreleased 4 "marks, of which"
     CacheOutlivesLeader 181 "a cache keeps old values"
-    WitnessForgotten 298 "several keys: "
+    WitnessForgotten 413 "several keys: "
     MovedToOwnCore 0 "not core "
     MovedUnnoted 0 "without its redirected commands"
     DoubtDenied 207 WRONG_DATA
