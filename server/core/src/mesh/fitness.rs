@@ -59,6 +59,8 @@ pub(crate) struct FitnessRanking {
     pub unfit: BTreeMap<NodeId, UnfitReason>,
     /// The reason of the fittest node that can lead, if even that one is unfit.
     pub mildest_reason: Option<UnfitReason>,
+    /// Neither this node nor any that it hears may lead, for example because all are drained.
+    pub lacks_candidate: bool,
     /// No majority has space, so writes that may grow are refused.
     pub is_quorum_disk_full: bool,
     /// No majority has room even for deletions. A leader whose entries cannot be committed would

@@ -145,9 +145,6 @@ impl Replication {
         );
         let lacking_peers = &self.membership.fitness.lacking_peers;
         let has_outgrown_peer = lacking_peers.values().any(|(lack, _)| lack.is_outgrown);
-        if unfit.is_empty() {
-            return FitnessRanking { has_outgrown_peer, ..FitnessRanking::default() };
-        }
         let can_lead = |node: &&NodeId| {
             self.is_eligible(context, **node)
                 && if **node == local_node {
@@ -157,6 +154,10 @@ impl Replication {
                 }
         };
         let voters = self.replicas.voters();
+        let lacks_candidate = !voters.iter().any(|node| can_lead(&node));
+        if unfit.is_empty() {
+            return FitnessRanking { has_outgrown_peer, lacks_candidate, ..Default::default() };
+        }
         let mildest_reason =
             voters.iter().filter(can_lead).map(|node| unfit.get(node).copied()).min();
         let full_count =
@@ -172,6 +173,7 @@ impl Replication {
             mildest_reason: mildest_reason.unwrap_or(Some(UnfitReason::DiskFull)),
             is_quorum_disk_full: is_out_of_space,
             has_outgrown_peer,
+            lacks_candidate,
         }
     }
 }

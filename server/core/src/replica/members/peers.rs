@@ -172,7 +172,9 @@ impl Replication {
         self.spread.leaders_changed = true;
         self.membership.view = view;
         self.refresh_peers(context);
-        let delays_campaign = !self.should_lead(context, NodeId(context.node.node));
+        // If all nodes waited for a better one, they would give up each shard before they had all.
+        let delays_campaign = !self.should_lead(context, NodeId(context.node.node))
+            && !self.membership.view.ranking.lacks_candidate;
         let delayed_before =
             std::mem::replace(&mut self.membership.delays_campaign, delays_campaign);
         // Dormant replicas are not woken for nothing.

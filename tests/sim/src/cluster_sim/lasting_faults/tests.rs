@@ -44,6 +44,27 @@ fn leader_of_other_shards_beyond_a_broken_link_resigns() {
     assert!(usual.iter().sum::<u64>() < planted.iter().sum(), "{usual:?} and {planted:?}");
 }
 
+/// A drained node delays its campaigns only while it hears a node that may lead. Otherwise each
+/// further round of the election would take seven timeouts.
+#[test]
+fn majority_of_drained_nodes_elects_a_leader_soon() {
+    let scene = |seed| {
+        let plan = Plan { nodes: 7, shards: 15, cores: 2, ..quiet_plan(seed) };
+        let mut world = World::with_leader(plan)?;
+        let first = leader(&world);
+        let [second, third, drained @ ..] = [1, 2, 3, 4, 5, 6].map(|it| (first + it) % 7);
+        let operator = world.open_client(first);
+        for machine in drained {
+            world.run_ok(operator, &format!("NODES DRAIN {}", machine + 1))?;
+            world.pass_time(1_000 * MS)?;
+        }
+        let pairs = drained.map(|machine| [first, second, third].map(|it| (it, machine)));
+        let pause_ns = world.check_lasting_fault(&both_ways(pairs.as_flattened()), None, 0)?;
+        limit_ms("the pause", pause_ns, 4_000)
+    };
+    on_seeds(8, scene).unwrap();
+}
+
 #[test]
 fn commands_at_a_cut_off_follower_end() {
     let scene = |seed| {
@@ -349,10 +370,13 @@ fn no_write_runs_behind_an_error_for_which_libraries_repeat_the_pipeline() {
         world.pass_time(500 * MS)?;
         world.cut_off(follower);
         world.pass_time(1_500 * MS)?;
-        world.send_commands(client, "GET n; INCR n")?;
+        world.send_commands(client, "GET n; PUBLISH news 1; INCR n")?;
         assert!(flat(&world.next_reply(client)?).starts_with("MASTERDOWN "));
         world.wires.cut.clear();
         world.let_go()?;
+        if let Reply::Integer(_) = world.next_reply(client)? {
+            return Err("the repeated write is a message that has been published".into());
+        }
         world.next_reply(client)?;
         world.pass_time(2_000 * MS)?;
         match world.run_command(client, "INCR n")? {
