@@ -228,7 +228,15 @@ fn lose_leaders_under(
     round: &'static [(&str, &str)],
     setup: &[&str],
 ) -> Result<(), String> {
-    let (mut world, rng) = (start(seed, 5)?, &mut Rng::new(seed));
+    lose_leaders_of(start(seed, 5)?, round, setup)
+}
+
+fn lose_leaders_of(
+    mut world: World,
+    round: &'static [(&str, &str)],
+    setup: &[&str],
+) -> Result<(), String> {
+    let rng = &mut Rng::new(world.plan.seed);
     let mut writers = Vec::new();
     for machine in 0..5 {
         for depth in [1, 4, 40] {
@@ -274,6 +282,23 @@ fn reads_between_writes_get_their_replies_through_two_failovers() {
     check_scene(32, scene, Fault::ScatteredReadUnlogged, "has changed nothing");
     let result = Fault::UnloggedReadOvertaken.plant_in(|| on_seeds(32, scene));
     assert!(result.as_ref().is_err_and(|it| it.contains("has changed nothing")), "{result:?}");
+}
+
+#[test]
+fn reads_of_cold_values_get_their_replies_through_two_failovers() {
+    const COLD_ROUND: [(&str, &str); 5] = [
+        ("SETNX @page %1", "?"),
+        ("GET @page", "%1"),
+        ("INCR @a", "#"),
+        ("GET @page", "%1"),
+        ("INCR @b", "#"),
+    ];
+    let scene = |seed| {
+        let plan = Plan { shards: 1, cores: 2, keeps_entries: true, ..scene_plan(seed, 5) };
+        let plan = Plan { features: plan.features.with_tiering(true), ..plan };
+        lose_leaders_of(World::with_leader(plan)?, &COLD_ROUND, &[])
+    };
+    on_seeds(12, scene).unwrap();
 }
 
 #[test]

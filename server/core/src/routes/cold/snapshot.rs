@@ -22,11 +22,14 @@ use crate::failover::lead::IN_DOUBT;
 use crate::mesh::routing::forward::ForwardedHead;
 use crate::store::keys::single_key_position;
 
-/// Whether a command may be forwarded although its values may be cold.
+/// Whether a command may be forwarded although its values may be cold. A reply that is computed
+/// later could not enter the log before the next write of its client does (ADR 112).
 #[inline(never)]
 pub(crate) fn may_forward(connection: &Connection, spec: &CommandSpec, args: Args<'_>) -> bool {
     !needs_values(spec, args)
-        || !connection.listening.tracks_reads && only_key(spec, args).is_some()
+        || !connection.listening.tracks_reads
+            && !connection.replies.origin.keeps_replies
+            && only_key(spec, args).is_some()
 }
 
 /// The key of a command that depends on nothing except one value, and costs no more than its size.
