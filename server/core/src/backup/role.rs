@@ -179,6 +179,7 @@ pub(crate) fn read_only_error(core: &Core, spec: &CommandSpec) -> Option<Command
 }
 
 /// Refuses a read at a replaced primary, unless the client has accepted stale data by READONLY.
+/// Refuses a message too, since its subscribers move away, and libraries repeat the pipeline.
 /// Exports and other commands of operators still work.
 #[cold]
 pub(crate) fn check_sealed(connection: &Connection, spec: &CommandSpec) -> CommandResult {
@@ -186,7 +187,7 @@ pub(crate) fn check_sealed(connection: &Connection, spec: &CommandSpec) -> Comma
         !spec.has(ADMIN | WRITE)
             && (spec.needs_primary() && spec.has(READONLY)
                 || spec.is_script()
-                || matches!(spec.run, Run::Server(ServerCommand::Search)))
+                || matches!(spec.run, Run::Server(ServerCommand::Search | ServerCommand::Publish)))
     };
     let reads = match (&connection.transaction, spec.run) {
         (Some(queued), Run::Server(ServerCommand::Exec)) => {

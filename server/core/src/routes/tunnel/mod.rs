@@ -85,7 +85,7 @@ impl Core {
             return self.reject_command(connection, args, text.into_bytes().into());
         }
         if let Some(text) = &connection.replies.order.retryable_error
-            && may_write(connection, spec)
+            && (may_write(connection, spec) || may_publish(connection, spec))
             && !Fault::WriteFollowsRetryableError.is_injected()
         {
             let text = text.to_vec();
@@ -601,6 +601,16 @@ impl Core {
                 "follower is silent; closing forwarded connections, which it reopens if it returns"
             );
         }
+    }
+}
+
+/// Whether a command, or the transaction that EXEC ends, sends a message.
+fn may_publish(connection: &Connection, spec: &CommandSpec) -> bool {
+    match (&connection.transaction, spec.run) {
+        (Some(queued), Run::Server(ServerCommand::Exec)) => {
+            !queued.failed && queued.specs.iter().any(|it| publishes(it))
+        }
+        _ => publishes(spec),
     }
 }
 
