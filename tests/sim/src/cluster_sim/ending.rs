@@ -220,9 +220,12 @@ impl World {
 
     /// The checkpoints that the running nodes have received since their starts.
     fn checkpoints_received(&self) -> u64 {
-        let nodes = self.machines.iter().filter_map(|machine| machine.node());
-        let cores = nodes.flat_map(|node| (0..node.cores()).map(move |core| node.core(core).see()));
-        cores.map(|core| core.checkpoints_received()).sum()
+        (0..self.machines.len()).map(|machine| self.checkpoints_received_by(machine)).sum()
+    }
+
+    pub(super) fn checkpoints_received_by(&self, machine: usize) -> u64 {
+        let Some(node) = self.machines[machine].node() else { return 0 };
+        (0..node.cores()).map(|core| node.core(core).see().checkpoints_received()).sum()
     }
 
     /// Whether `inspect` returns a value for each shard, the same on all members.

@@ -173,7 +173,10 @@ impl World {
                 self.close_end(wire, 0);
                 self.on_client_dropped(client, wire);
             }
-            (End::Client(client), Parcel::Gone) => self.on_client_dropped(client, wire),
+            (End::Client(client), Parcel::Gone) => {
+                self.on_shared_end(client, wire);
+                self.on_client_dropped(client, wire);
+            }
             (End::Node { machine, conn, .. }, Parcel::Bytes(bytes)) => {
                 self.add_for(machine, conn, QueuedInput::Received(conn, bytes));
             }

@@ -7,7 +7,8 @@ use server_core::failover::lead::IN_DOUBT;
 
 use super::client::Client;
 use super::operation::{OVERTAKEN, STANDBY_LOADING, refusal};
-use super::sessions::Role;
+use super::plan::Plan;
+use super::sessions::{Baseline, Role};
 use super::talk::redirect_target;
 use super::wires::End;
 use super::world::{Event, World};
@@ -30,22 +31,29 @@ pub(super) struct SharedRole {
     pub client: SharedClient,
     /// The last refusal on this connection.
     pub refusal: Option<String>,
-    /// [`World::leader_changes`] when the connection was made.
-    leader_changes: u64,
-    doubt_disconnects: [u64; 6],
+    /// The node is closing the connection, and has no cause to doubt the outcome of a write.
+    pub is_closing_settled: bool,
+    /// The client has also read all that the node has sent before that.
+    pub is_settled: bool,
+    baseline: Baseline,
 }
 
 impl World {
     pub(super) fn add_shared_clients(&mut self) {
-        for shared in
-            SharedClient::all(self.plan.seed, self.plan.features, PAUSE_NS_MAX, self.plan.spreads)
-        {
+        let Plan { seed, features, spreads, redirects, .. } = self.plan;
+        let mut all = SharedClient::all(seed, features, PAUSE_NS_MAX, spreads);
+        // Cluster clients have other rules.
+        if features.shares_connections() && !redirects && !spreads {
+            all.extend(SharedClient::libraries(seed, PAUSE_NS_MAX));
+        }
+        for shared in all {
             let mut client = Client::listener();
             let role = SharedRole {
                 client: shared,
                 refusal: None,
-                leader_changes: 0,
-                doubt_disconnects: [0; 6],
+                is_closing_settled: false,
+                is_settled: false,
+                baseline: Baseline::default(),
             };
             client.role = Some(Role::Shared(Box::new(role)));
             self.clients.push(client);
@@ -65,11 +73,12 @@ impl World {
         if let Some(End::Node { machine, conn, .. }) = self.wires.get_mut(wire).map(|it| it.ends[1])
             && is_new
         {
-            let counts = (self.leader_changes(machine), self.doubt_disconnects(machine));
-            if let Some(role) = self.shared_role(client) {
-                (role.leader_changes, role.doubt_disconnects) = counts;
-            }
-            if let Some(it) = self.machines[machine].node_mut() {
+            let baseline = self.baseline(machine);
+            let Some(role) = self.shared_role(client) else { return };
+            (role.baseline, role.is_closing_settled) = (baseline, false);
+            if !role.client.is_library()
+                && let Some(it) = self.machines[machine].node_mut()
+            {
                 it.reply_ages.watch(conn);
             }
         }
@@ -125,14 +134,32 @@ impl World {
         }
     }
 
-    /// As for a session, only a request whose outcome is in doubt explains a disconnect.
-    pub(super) fn may_close_shared(&self, machine: usize, role: &SharedRole) -> bool {
-        let before = (role.leader_changes, role.doubt_disconnects);
-        let has_changed = self.is_deposed_in_doubt(machine, before) || self.plan.spreads;
-        let is_in_doubt = role.client.may_be_writing()
-            && self.has_given_up(machine, role.doubt_disconnects, false)
-            || has_changed && !role.client.is_idle();
-        is_in_doubt && !self.has_only_hand_overs()
+    /// As for a session, a request whose outcome is in doubt explains a disconnect. A subscriber
+    /// may also have missed messages, but then the outcomes of its writes must be settled.
+    pub(super) fn may_close_shared(&mut self, machine: usize, client: usize) -> bool {
+        let Some(Role::Shared(role)) = &self.clients[client].role else { return false };
+        if self.has_only_hand_overs() {
+            return false;
+        }
+        let SharedRole { client: shared, baseline, .. } = &**role;
+        let has_changed = self.is_deposed_in_doubt(machine, *baseline) || self.plan.spreads;
+        let has_given_up = |sent_ns| self.has_given_up(machine, *baseline, sent_ns, false);
+        let is_in_doubt = shared.may_be_writing()
+            && shared.waits_since_ns().is_some_and(has_given_up)
+            || has_changed && !shared.is_idle()
+            || shared.is_publishing() && !self.logs_messages();
+        let is_settled = !is_in_doubt && shared.is_subscriber();
+        self.shared_role(client).into_iter().for_each(|it| it.is_closing_settled = is_settled);
+        is_in_doubt || is_settled
+    }
+
+    /// The client has read up to the end of its connection.
+    pub(super) fn on_shared_end(&mut self, client: usize, wire: u64) {
+        if self.clients[client].wire == Some(wire)
+            && let Some(role) = self.shared_role(client)
+        {
+            role.is_settled = role.is_closing_settled;
+        }
     }
 
     pub(super) fn note_shared_refusal(&mut self, wire: u64, bytes: &[u8]) {

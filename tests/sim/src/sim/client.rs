@@ -78,7 +78,7 @@ impl Client {
         self.gone = false;
         self.received.clear();
         self.cache.iter_mut().for_each(Cache::on_disconnect);
-        self.shared.iter_mut().for_each(SharedClient::on_disconnect);
+        self.shared.iter_mut().for_each(|shared| shared.on_disconnect(false));
         self.asked.drain(..).collect()
     }
 }

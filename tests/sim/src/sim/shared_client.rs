@@ -5,6 +5,8 @@
 //! Only this client writes its keys, so each reply has one right value. A write that is in flight
 //! at a disconnect may run at any later time. So the client then goes on with new keys, and audits
 //! the old ones: they must have all acknowledged writes, and a prefix of the others.
+//!
+//! A cluster also has clients with the rules of a [`Library`].
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -57,6 +59,14 @@ const FORMS: [&str; 22] = [
     "GET E",
 ];
 
+/// What libraries put on the connection that also carries the application's commands.
+const HANDSHAKES: [&[&str]; 3] =
+    [&[], &["HELLO 3", "CLIENT TRACKING ON"], &["HELLO 3", "SUBSCRIBE shared"]];
+const PUBLISH: &str = "PUBLISH shared V";
+const PIPELINE_REQUESTS_MAX: u64 = 6;
+/// Libraries send a whole pipeline again if its first reply has one of these codes.
+const RETRIED_CODES: [&str; 4] = ["CLUSTERDOWN ", "LOADING ", "MASTERDOWN ", "TRYAGAIN "];
+
 /// 0 stands for an absent key.
 type Values = [u64; KEYS + 1];
 
@@ -94,6 +104,35 @@ pub(crate) struct SharedClient {
     key_sets: Vec<KeySet>,
     unaudited: BTreeSet<usize>,
     is_auditing: bool,
+    library: Option<Library>,
+}
+
+/// A client that sends one pipeline at a time, with messages among its commands. A library repeats
+/// the pipeline after a retryable first reply, and after a disconnect. So this client fails wherever
+/// such a repetition would run a write twice.
+#[derive(Default)]
+struct Library {
+    handshake: &'static [&'static str],
+    /// The replies to the handshake that are due. `None` before a connection's handshake.
+    handshake_replies: Option<usize>,
+    /// The first reply of the present pipeline, once it has arrived.
+    first_reply: Option<Reply>,
+}
+
+impl Library {
+    /// Checks a request of the present pipeline that has all its replies.
+    fn check(&mut self, request: &Request) -> Result<(), String> {
+        match self.first_reply.get_or_insert_with(|| request.replies[0].clone()) {
+            Reply::Error(text)
+                if RETRIED_CODES.iter().any(|code| text.starts_with(code))
+                    && request.writes()
+                    && request.refusal().is_none() =>
+            {
+                Err(format!("a library repeats this write, which has run behind {text}"))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -118,6 +157,8 @@ struct KeySet {
     /// The connection that has written last, and its writes that were in flight when it ended.
     connection: u64,
     unanswered: Vec<Request>,
+    /// A node has closed that connection although it knew the outcomes, so none of them has run.
+    is_settled: bool,
     /// An audit has found a write without an earlier one.
     gap: Option<String>,
 }
@@ -130,27 +171,62 @@ impl SharedClient {
         pause_ns_max: u64,
         has_one_slot: bool,
     ) -> Vec<SharedClient> {
-        let client = |(in_flight_max, number): (usize, u64)| {
-            let mut rng = Rng::new(seed ^ 0x5AA2_ED00 ^ number << 48);
-            let name = format!("shared{number}:{}", rng.below(1 << 30));
-            SharedClient {
-                rng,
-                name: if has_one_slot { format!("{{{name}}}") } else { name },
-                in_flight_max,
-                pause_ns_max,
-                burst_left: 0,
-                gap_ns: 0,
-                due_ns: 0,
-                last_value: 0,
-                in_flight: VecDeque::new(),
-                received: Vec::new(),
-                key_sets: vec![KeySet::default()],
-                unaudited: BTreeSet::new(),
-                is_auditing: false,
-            }
+        let client = |(in_flight_max, number)| {
+            let client = SharedClient::new(seed, number, in_flight_max, pause_ns_max);
+            let name = if has_one_slot { format!("{{{}}}", client.name) } else { client.name };
+            SharedClient { name, ..client }
         };
         let count = if features.shares_connections() { IN_FLIGHT_MAX.len() } else { 0 };
         IN_FLIGHT_MAX.into_iter().zip(0..).take(count).map(client).collect()
+    }
+
+    /// A [`Library`] for each handshake.
+    pub(crate) fn libraries(seed: u64, pause_ns_max: u64) -> impl Iterator<Item = SharedClient> {
+        HANDSHAKES.into_iter().zip(IN_FLIGHT_MAX.len() as u64..).map(move |(handshake, number)| {
+            let library = Some(Library { handshake, ..Library::default() });
+            SharedClient { library, ..SharedClient::new(seed, number, 1, pause_ns_max) }
+        })
+    }
+
+    fn new(seed: u64, number: u64, in_flight_max: usize, pause_ns_max: u64) -> SharedClient {
+        let mut rng = Rng::new(seed ^ 0x5AA2_ED00 ^ number << 48);
+        SharedClient {
+            name: format!("shared{number}:{}", rng.below(1 << 30)),
+            rng,
+            in_flight_max,
+            pause_ns_max,
+            burst_left: 0,
+            gap_ns: 0,
+            due_ns: 0,
+            last_value: 0,
+            in_flight: VecDeque::new(),
+            received: Vec::new(),
+            key_sets: vec![KeySet::default()],
+            unaudited: BTreeSet::new(),
+            is_auditing: false,
+            library: None,
+        }
+    }
+
+    pub(crate) fn is_library(&self) -> bool {
+        self.library.is_some()
+    }
+
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.library.as_ref().is_some_and(|it| it.handshake == HANDSHAKES[2])
+    }
+
+    pub(crate) fn is_publishing(&self) -> bool {
+        self.in_flight.iter().any(|request| request.form == PUBLISH)
+    }
+
+    /// When the oldest request in flight was sent.
+    pub(crate) fn waits_since_ns(&self) -> Option<u64> {
+        self.in_flight.front().map(|request| request.sent_ns)
+    }
+
+    fn is_in_handshake(&self) -> bool {
+        self.library.as_ref().is_some_and(|it| it.handshake_replies.is_some_and(|due| due > 0))
     }
 
     /// Ends the pause between two bursts.
@@ -166,7 +242,7 @@ impl SharedClient {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.in_flight.is_empty()
+        self.in_flight.is_empty() && !self.is_in_handshake()
     }
 
     pub(crate) fn is_audited(&self) -> bool {
@@ -181,16 +257,37 @@ impl SharedClient {
     /// `is_busy`: the other clients are still at work.
     pub(crate) fn wants_step(&self, now_ns: u64, is_busy: bool) -> bool {
         let has_work = is_busy || self.is_auditing && !self.unaudited.is_empty();
-        has_work && self.due_ns <= now_ns && self.in_flight.len() < self.in_flight_max
+        has_work
+            && self.due_ns <= now_ns
+            && self.in_flight.len() < self.in_flight_max
+            && !self.is_in_handshake()
     }
 
-    /// Returns the bytes of the next request, and the time of the one after it.
+    /// Returns the bytes to send, and the time of the next step.
     pub(crate) fn step(&mut self, connection: u64, conditions: Conditions) -> (Vec<u8>, u64) {
+        let mut request_count = 1;
+        if let Some(library) = &mut self.library {
+            if library.handshake_replies.is_none() && !library.handshake.is_empty() {
+                library.handshake_replies = Some(library.handshake.len());
+                let words = library.handshake.iter().map(|it| Vec::from_iter(it.split(' ')));
+                return (words.flat_map(|it| encode(&it)).collect(), conditions.now_ns);
+            }
+            library.first_reply = None;
+            request_count += self.rng.below(PIPELINE_REQUESTS_MAX);
+        }
+        let requests = (0..request_count).flat_map(|_| self.begin_request(connection, conditions));
+        let bytes = requests.collect();
+        self.due_ns = conditions.now_ns + self.draw_delay_ns(conditions.now_ns);
+        (bytes, self.due_ns)
+    }
+
+    fn begin_request(&mut self, connection: u64, conditions: Conditions) -> Vec<u8> {
         let (rng, current) = (&mut self.rng, self.key_sets.len() - 1);
         self.key_sets[current].connection = connection;
         self.is_auditing &= !self.unaudited.is_empty();
         let (form, key_set) = match self.unaudited.pop_first() {
             Some(key_set) => (AUDIT, key_set),
+            None if self.library.is_some() && rng.below(6) == 0 => (PUBLISH, current),
             None => (FORMS[rng.below(FORMS.len() as u64) as usize], current),
         };
         let first = rng.below(KEYS as u64) as usize;
@@ -203,8 +300,7 @@ impl SharedClient {
         let mut request = Request { form, key_set, keys, value, sent_ns, clock, replies };
         let bytes = request.encode(&self.name, [first, second]);
         self.in_flight.push_back(request);
-        self.due_ns = sent_ns + self.draw_delay_ns(sent_ns);
-        (bytes, self.due_ns)
+        bytes
     }
 
     /// Gaps are roughly exponential. Pauses grow with the run, which bounds the number of requests.
@@ -232,7 +328,17 @@ impl SharedClient {
         self.received.extend_from_slice(bytes);
         let mut refusals = Vec::new();
         while let Some((reply, len)) = parse(&self.received)? {
-            self.received.drain(..len);
+            let is_push = self.received.drain(..len).next() == Some(b'>');
+            let library = self.library.as_mut();
+            if let Some(due @ 1..) = library.and_then(|it| it.handshake_replies.as_mut()) {
+                *due -= 1;
+                if let Reply::Error(text) = reply {
+                    refusals.push(Refusal { text, sent_ns: now.now_ns });
+                }
+                continue;
+            } else if is_push {
+                continue;
+            }
             let request =
                 self.in_flight.front_mut().ok_or_else(|| format!("unasked: {reply:?}"))?;
             let sent_ns = request.sent_ns;
@@ -243,13 +349,14 @@ impl SharedClient {
             request.replies.push(reply);
             let is_whole = |it: &mut Request| it.replies.len() == it.form.split(';').count();
             let Some(request) = self.in_flight.pop_front_if(is_whole) else { continue };
+            let explain = |problem| format!("{}: {problem}: {request:?}", self.name);
+            self.library.iter_mut().try_for_each(|it| it.check(&request)).map_err(explain)?;
             if let Some(text) = request.refusal() {
                 refusals.push(Refusal { text: text.into(), sent_ns });
                 self.unaudited.extend((request.form == AUDIT).then_some(request.key_set));
                 continue;
             }
-            let checked = self.key_sets[request.key_set].check(&request, now);
-            checked.map_err(|problem| format!("{}: {problem}: {request:?}", self.name))?;
+            self.key_sets[request.key_set].check(&request, now).map_err(explain)?;
             if self.in_flight.len() > 1 {
                 Features::SHARED_CONNECTIONS.mark_active();
             }
@@ -257,8 +364,11 @@ impl SharedClient {
         Ok(refusals)
     }
 
-    pub(crate) fn on_disconnect(&mut self) {
+    /// `is_settled`: the node has closed the connection without a cause for doubt, and the client
+    /// has read all replies.
+    pub(crate) fn on_disconnect(&mut self, is_settled: bool) {
         self.received.clear();
+        self.library.iter_mut().for_each(|library| library.handshake_replies = None);
         let current = self.key_sets.len() - 1;
         let key_set = &mut self.key_sets[current];
         key_set.expiry = None;
@@ -267,6 +377,7 @@ impl SharedClient {
             key_set.unanswered.extend(request.writes().then_some(request));
         }
         if !key_set.unanswered.is_empty() {
+            key_set.is_settled = is_settled;
             self.unaudited.insert(current);
             self.key_sets.push(KeySet::default());
         }
@@ -346,7 +457,9 @@ impl Request {
             value => Reply::Bulk(value.to_string().into()),
         };
         let results = Vec::from_iter(self.keys.iter().map(result));
-        if self.form.starts_with("MULTI") {
+        if let (PUBLISH, [Reply::Integer(_)]) = (self.form, &self.replies[..]) {
+            self.replies.clone()
+        } else if self.form.starts_with("MULTI") {
             let queued = self.keys.iter().map(|_| status("QUEUED"));
             [status("OK")].into_iter().chain(queued).chain([Reply::Array(results)]).collect()
         } else if self.form.contains("SET") {
@@ -408,6 +521,10 @@ impl KeySet {
             if !(durable..=newest[key]).contains(&read[key]) {
                 return Err(format!("key {key} must be in {durable}..={}", newest[key]));
             }
+        }
+        if self.is_settled && read[..KEYS] != self.values[..KEYS] {
+            let writes = &self.unanswered;
+            return Err(format!("a library repeats these writes, and some have run: {writes:?}"));
         }
         if keeps_prefix && !states.iter().any(|state| state[..KEYS] == read[..KEYS]) {
             let (values, writes) = (self.values, &self.unanswered);

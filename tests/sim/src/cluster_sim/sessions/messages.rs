@@ -63,11 +63,16 @@ impl Deliveries {
 }
 
 impl World {
+    /// Whether this run has had no cause for a message to bypass the log.
+    pub(in crate::cluster_sim) fn logs_messages(&self) -> bool {
+        !(self.plan.upgrades || self.is_standby() || self.may_have_lacked_space())
+    }
+
     pub(super) fn publisher_step(&mut self, client: usize) {
         if !self.connect_client(client) {
             return;
         }
-        let is_logged = !(self.plan.upgrades || self.is_standby() || self.may_have_lacked_space());
+        let is_logged = self.logs_messages();
         let Client { wire: Some(wire), role: Some(Role::Publisher(publisher)), connection, .. } =
             &mut self.clients[client]
         else {

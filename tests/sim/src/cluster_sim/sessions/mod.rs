@@ -14,6 +14,7 @@ mod tests;
 
 use std::collections::VecDeque;
 
+use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
 
 use self::messages::{Deliveries, Publisher, Subscriber};
@@ -64,11 +65,19 @@ pub(super) struct Session {
     saw_stale_users: bool,
     /// Whether the reference has watched keys, after all commands that were sent.
     is_watching: bool,
-    /// [`World::leader_changes`] when the connection was made.
-    leader_changes: u64,
-    doubt_disconnects: [u64; 6],
+    baseline: Baseline,
+    /// When the last pipeline was sent.
+    sent_ns: u64,
     expected: VecDeque<Expected>,
     received: Vec<u8>,
+}
+
+/// A node's counts at the time at which a connection was made.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Baseline {
+    leader_changes: u64,
+    disconnects: [u64; 6],
+    checkpoints: u64,
 }
 
 struct Expected {
@@ -85,7 +94,7 @@ impl Role {
             Role::Subscriber(subscriber) => *subscriber = Subscriber::default(),
             Role::Shared(role) => {
                 role.refusal = None;
-                role.client.on_disconnect();
+                role.client.on_disconnect(std::mem::take(&mut role.is_settled));
             }
         }
     }
@@ -158,7 +167,7 @@ impl World {
                 }
                 Role::Session { current: None, .. } => true,
                 Role::Publisher(_) | Role::Subscriber(_) => !self.has_only_hand_overs(),
-                Role::Shared(role) => self.may_close_shared(machine, role),
+                Role::Shared(_) => self.may_close_shared(machine, client),
             };
         match is_explained {
             true => Ok(()),
@@ -178,12 +187,12 @@ impl World {
         if may_have_read_ahead && self.sees_spread_leaders(machine) {
             return true;
         }
-        let has_changed =
-            self.is_deposed_in_doubt(machine, (session.leader_changes, session.doubt_disconnects));
+        let has_changed = self.is_deposed_in_doubt(machine, session.baseline);
         let acts_outside_log =
             |it: &Expected| ["ACL ", "EXEC"].iter().any(|start| it.line.starts_with(start));
         let has_unlogged = session.expected.iter().any(acts_outside_log);
-        let is_unknowable = self.has_given_up(machine, session.doubt_disconnects, has_unlogged);
+        let is_unknowable =
+            self.has_given_up(machine, session.baseline, session.sent_ns, has_unlogged);
         let is_in_doubt = |it: &Expected| {
             script::may_write(&it.line) && is_unknowable
                 || has_changed
@@ -195,9 +204,17 @@ impl World {
 
     /// Whether a node was deposed since these counts, and has named a cause for a disconnect. With
     /// redirects it needs none.
-    pub(super) fn is_deposed_in_doubt(&self, machine: usize, before: (u64, [u64; 6])) -> bool {
-        self.leader_changes(machine) != before.0
-            && (self.plan.redirects || self.doubt_disconnects(machine) != before.1)
+    pub(super) fn is_deposed_in_doubt(&self, machine: usize, before: Baseline) -> bool {
+        self.leader_changes(machine) != before.leader_changes
+            && (self.plan.redirects || self.doubt_disconnects(machine) != before.disconnects)
+    }
+
+    pub(super) fn baseline(&self, machine: usize) -> Baseline {
+        Baseline {
+            leader_changes: self.leader_changes(machine),
+            disconnects: self.doubt_disconnects(machine),
+            checkpoints: self.checkpoints_received_by(machine),
+        }
     }
 
     /// A node's counts of the clients that it has disconnected in doubt, by cause.
@@ -207,17 +224,25 @@ impl World {
         counts.fold([0; 6], |sums, counts| std::array::from_fn(|at| sums[at] + counts[at]))
     }
 
-    /// Whether a follower has counted a disconnect since `before`, for a cause that this run has.
+    /// Whether a follower has counted a disconnect since `before`, and the cause that it names is
+    /// true. The client has been waiting for a reply since `sent_ns`.
     pub(super) fn has_given_up(
         &self,
         machine: usize,
-        before: [u64; 6],
+        before: Baseline,
+        sent_ns: u64,
         has_unlogged: bool,
     ) -> bool {
-        let now = self.doubt_disconnects(machine);
+        let now = self.baseline(machine);
         let [version, unlogged, _oversized, skipped, overdue, _withheld] =
-            std::array::from_fn(|at| now[at] != before[at]);
-        version && self.plan.grows || unlogged && has_unlogged || skipped || overdue
+            std::array::from_fn(|at| now.disconnects[at] != before.disconnects[at]);
+        // Clocks have different rates, and some leap.
+        let has_waited = self.now_ns - sent_ns >= TUNNEL_PRIMARY_NS_MAX * 9 / 10;
+        let is_old = self.plan.grows || self.plan.upgrades;
+        version && self.plan.grows
+            || unlogged && has_unlogged
+            || skipped && (now.checkpoints != before.checkpoints || is_old && self.plan.splits)
+            || overdue && (has_waited || self.outcome.leaps > 0)
     }
 
     fn sees_spread_leaders(&self, machine: usize) -> bool {
@@ -286,6 +311,7 @@ impl World {
         let (Some(session), Some(reference)) = (current, &mut self.sessions.reference) else {
             return Ok(());
         };
+        session.sent_ns = self.now_ns;
         // The last command has a reply in any state.
         let mut bytes = Vec::new();
         for line in pipeline.split("; ").chain(["PING end"]) {
@@ -314,8 +340,8 @@ impl World {
                 false => format!("s{}:", state.connection),
             },
             reference_conn,
-            leader_changes: self.leader_changes(state.machine),
-            doubt_disconnects: self.doubt_disconnects(state.machine),
+            baseline: self.baseline(state.machine),
+            sent_ns: self.now_ns,
             pipelines_left: 2 + self.rng.below(PIPELINES_MAX),
             may_listen: self.rng.below(3) == 0,
             has_subscribed: false,
@@ -384,7 +410,7 @@ impl World {
                 || expected.line == "EXEC" && expected.was_watching && frame.reply == Reply::Null
                 || has_all_faults
                     && session.has_sent_readonly
-                    && session.leader_changes != leader_changes
+                    && session.baseline.leader_changes != leader_changes
                 || session.saw_stale_users && is_stale
                 || are_leases_in_doubt;
             if !is_explained {
