@@ -234,7 +234,11 @@ fn run_swarm(options: &Options) -> Result<bool> {
 fn run_clusters(options: &Options, nodes: u64) -> Result<bool> {
     let run = if options.standby { cluster_sim::standby::run } else { cluster_sim::world::run };
     let plan_of = |seed| {
-        let drawn = Plan::of_seed(seed, nodes);
+        let mut drawn = Plan::of_seed(seed, nodes);
+        // These kill nodes, which is another kind of trouble.
+        if options.only.is_some() {
+            (drawn.retimed, drawn.upgrades, drawn.grows) = (false, false, false);
+        }
         let plan = Plan {
             shards: options.shards.unwrap_or(drawn.shards),
             cores: options.cores.unwrap_or(drawn.cores),
