@@ -122,7 +122,7 @@ fn old_directories_are_put_back() {
 #[ignore = "a long search"]
 fn versions_are_raised_while_programs_change() {
     let mut sum = Outcome::default();
-    for seed in 0..30 {
+    for seed in 0..45 {
         let plan = Plan { upgrades: true, operations: 400, ..full_plan(1_000 + seed) };
         match run(plan) {
             Ok(outcome) => sum.add(&outcome),
