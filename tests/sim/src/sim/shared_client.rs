@@ -273,7 +273,8 @@ impl SharedClient {
                 return (words.flat_map(|it| encode(&it)).collect(), conditions.now_ns);
             }
             library.first_reply = None;
-            request_count += self.rng.below(PIPELINE_REQUESTS_MAX);
+            // A request behind the last audit would end the audits, although that one may fail.
+            request_count += self.rng.below(PIPELINE_REQUESTS_MAX) * u64::from(!self.is_auditing);
         }
         let requests = (0..request_count).flat_map(|_| self.begin_request(connection, conditions));
         let bytes = requests.collect();
