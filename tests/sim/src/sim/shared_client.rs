@@ -108,8 +108,8 @@ pub(crate) struct SharedClient {
 }
 
 /// A client that sends one pipeline at a time, with messages among its commands. A library repeats
-/// the pipeline after a retryable first reply, and after a disconnect. So this client fails wherever
-/// such a repetition would run a write twice.
+/// the pipeline after a retryable first reply, and after a disconnect. So this client fails
+/// wherever such a repetition would run a write twice.
 #[derive(Default)]
 struct Library {
     handshake: &'static [&'static str],
