@@ -716,9 +716,8 @@ pub const TUNNEL_RETRIES_DOUBLED_MAX: u32 = 5;
 /// Shutdown timeout for replies to proxied commands. They arrive promptly unless quorum is lost.
 pub const TUNNEL_DRAIN_NS_MAX: u64 = 5_000_000_000;
 
-/// The logged reply of a forwarded command. A follower passes a reply of up to this size to its
-/// client only as a whole, so that a failover can replace it.
-pub const OUTCOME_REPLY_BYTES_MAX: usize = 1 << 20;
+/// The logged reply of a forwarded command that has changed nothing.
+pub const OUTCOME_READ_BYTES_MAX: usize = 1 << 20;
 
 /// A client's replies above the first size may enter the log at the second size per second. Beyond
 /// that rate its reads and writes take turns, so that the replies need not be logged.

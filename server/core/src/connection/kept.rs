@@ -5,18 +5,23 @@ use std::mem::discriminant;
 use base::limits::IDLE_BUFFER_BYTES_MAX;
 
 use super::replies::kept::{Boundary, Trace};
+use super::transaction::Transaction;
+use super::tunnel::queue::write_queued;
 use super::{Connection, ReplyMode};
 
 impl Connection {
     /// Saves a copy of input that has just arrived. Call this before any of the input runs.
     pub(crate) fn keep_for_deposition(&mut self, input: &[u8], bytes_max: usize, now_ns: u64) {
-        let is_at_boundary = self.may_run()
-            && self.transaction.is_none()
+        let is_between_commands = self.may_run()
             && self.reply_mode == ReplyMode::On
             && self.skipper.is_none()
             && self.tunnel.is_none()
             && !self.replays_own()
             && !self.query.is_lent();
+        let is_at_boundary = is_between_commands && self.transaction.is_none();
+        if is_between_commands && !is_at_boundary && self.replies.kept.boundaries.is_empty() {
+            self.keep_open_transaction(bytes_max, now_ns);
+        }
         let (sent_segments, segment_count) = self.replies.segment_counts();
         let (has_ready, count) = (self.replies.has_ready(), self.replies.origin.count);
         let (kept, waiting) = (&mut self.replies.kept, self.query.as_slice());
@@ -30,16 +35,37 @@ impl Connection {
             let Some(offset) = kept.bytes.len().checked_sub(waiting.len()) else {
                 return kept.stop();
             };
-            let is_watching = self.watch_lost || !self.watched.is_empty();
             kept.boundaries.pop_back_if(|last| last.count == count);
-            let boundary =
-                Boundary { offset, count, reached_ns: now_ns, is_watching, segment_count };
-            kept.boundaries.push_back(boundary);
+            kept.boundaries.push_back(Boundary {
+                offset,
+                count,
+                reached_ns: now_ns,
+                is_watching: self.watch_lost || !self.watched.is_empty(),
+                segment_count,
+                replay_bytes: 0,
+            });
             if !has_ready {
                 kept.trim(sent_segments);
             }
         }
         kept.append(input, bytes_max);
+    }
+
+    /// Begins to keep input inside a transaction that was opened before this node's election. Its
+    /// commands are kept as if they had just been received and answered.
+    #[cold]
+    fn keep_open_transaction(&mut self, bytes_max: usize, now_ns: u64) {
+        if self.has_unfinished_requests() {
+            return;
+        }
+        let is_small = |it: &mut Transaction| it.bytes + self.query.len() < bytes_max / 2;
+        let Some(open) = self.transaction.take_if(|it| !it.failed && is_small(it)) else { return };
+        self.keep_for_deposition(&[], bytes_max, now_ns);
+        let mut queued = Vec::new();
+        write_queued(&mut queued, open.commands());
+        self.replies.kept.bytes.splice(..0, queued);
+        self.replies.origin.count += 1 + open.commands().len() as u64;
+        self.transaction = Some(open);
     }
 
     /// Frees a large input buffer that is no longer needed. Call this after sending ready replies.

@@ -4,7 +4,7 @@
 //! Invariant: a forwarded command never changes data without logging an outcome. The follower
 //! resends any command whose outcome it does not find.
 
-use base::limits::{OUTCOME_BRIEF_BYTES_MAX, OUTCOME_REPLY_BYTES_MAX};
+use base::limits::{OUTCOME_BRIEF_BYTES_MAX, OUTCOME_READ_BYTES_MAX, TUNNEL_OUTCOME_BYTES_MAX};
 use engine::keyspace::Shard;
 use engine::shared::SharedBytes;
 
@@ -88,7 +88,7 @@ impl Core {
                 .all(|it| !self.store.transactions.is_open(*it) && !self.store.is_reserved(*it));
         let Some(&shard) = shards.first().filter(|_| shards.len() == 1 || may_link) else { return };
         if !label.is_logged(Logged::IfSmall)
-            || !(1..=OUTCOME_REPLY_BYTES_MAX).contains(&len)
+            || !(1..=OUTCOME_READ_BYTES_MAX).contains(&len)
             || !self.may_log_reads()
             || shards
                 .iter()
@@ -115,7 +115,7 @@ impl Core {
         has_changed: bool,
         reply: &[u8],
     ) {
-        let is_kept = label.is_logged(Logged::IfSmall) && reply.len() <= OUTCOME_REPLY_BYTES_MAX;
+        let is_kept = label.is_logged(Logged::IfSmall) && reply.len() <= OUTCOME_READ_BYTES_MAX;
         if !(has_changed || label.is_logged(Logged::Always) || is_kept && self.may_log_reads()) {
             return;
         }
@@ -152,7 +152,8 @@ impl Core {
         let entry_bytes_max = self.context.config.entry.closed_bytes;
         let excess_bytes = shard.effects.len().saturating_sub(entry_bytes_max);
         let len: usize = pieces.iter().map(|piece| piece.len()).sum();
-        let fits = len <= OUTCOME_BRIEF_BYTES_MAX || len + excess_bytes <= OUTCOME_REPLY_BYTES_MAX;
+        let bytes_max = if has_changed { TUNNEL_OUTCOME_BYTES_MAX } else { OUTCOME_READ_BYTES_MAX };
+        let fits = len <= OUTCOME_BRIEF_BYTES_MAX || len + excess_bytes <= bytes_max;
         Outcome { id: label.id(), has_changed, part, reply: fits.then_some(pieces) }
             .log(shard, counts_as_write);
     }

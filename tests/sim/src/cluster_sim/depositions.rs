@@ -8,6 +8,7 @@ use super::plan::Plan;
 use super::scripted::{TIMEOUT_NS, check_scene, quiet_plan};
 use super::world::World;
 use crate::sim::manual_node::key;
+use crate::sim::node::QueuedInput;
 
 const CLOSED: &str = "closed";
 
@@ -149,4 +150,70 @@ fn closed_clients_give_their_places_back() {
         Ok(())
     };
     check_scene(6, scene, Fault::FrozenClientsKeepPlaces, "max number of clients");
+}
+
+/// The commands wait at the followers for a leader. One follower is elected, and is deposed before
+/// it has answered them.
+#[test]
+fn commands_from_before_an_election_run_once_if_their_node_is_deposed() {
+    // The commands before the election, those after the deposition, and the replies to both.
+    let cases = [
+        ("MULTI; INCR @a; INCR @b; EXEC", "MGET @a @b", "OK; QUEUED; QUEUED; [1 1]; [1 1]"),
+        ("INCR @a; PING; MULTI; INCR @a; EXEC; INCR @a", "GET @a", "1; PONG; OK; QUEUED; [2]; 3; 3"),
+        ("INCR @a; MULTI; INCR @a", "INCR @b; EXEC", "1; OK; QUEUED; QUEUED; [2 1]"),
+        ("INCR @a; PUBLISH news m; INCR @a; ECHO x", "GET @a", "1; 0; 2; x; 2"),
+        ("MULTI; INCR @a; EXEC; MULTI; INCR @b; EXEC", "MGET @a @b", {
+            "OK; QUEUED; [1]; OK; QUEUED; [1]; [1 1]"
+        }),
+    ];
+    let mut settled_count = 0;
+    for seed in 0..6 {
+        let mut world = start(seed).unwrap();
+        let first = leader(&world);
+        let mut clients = Vec::new();
+        for machine in others(first) {
+            clients.extend(cases.map(|case| (world.open_client(machine), case)));
+        }
+        let fill = |commands: &str, client: usize| commands.replace('@', &format!("{client}:"));
+        world.cut_off(first);
+        for (client, (commands, ..)) in &clients {
+            world.send_commands(*client, &fill(commands, *client)).unwrap();
+        }
+        let has_run = |world: &World| others(first).into_iter().any(|it| world.serves(it));
+        world.run_until(TIMEOUT_NS, "a serving leader", has_run).unwrap();
+        let second = leader(&world);
+        world.cut_off(second);
+        if seed % 2 == 1 {
+            world.wires.cut.retain(|(from, _)| *from != second);
+        }
+        world.pass_time(100 * MS).unwrap();
+        world.cut_off(second);
+        world.run_until(TIMEOUT_NS, "a third leader", |world| leader(world) != second).unwrap();
+        world.mend().unwrap();
+        for (client, (_, later, replies)) in clients {
+            world.send_commands(client, &fill(later, client)).unwrap();
+            expect(&mut world, client, replies).unwrap();
+        }
+        settled_count += world.own_settled(second);
+    }
+    assert!(settled_count > 0);
+}
+
+#[test]
+fn transaction_from_before_an_election_runs_once_if_its_node_is_deposed() {
+    for (seed, survive) in [(0, false), (1, true)] {
+        let mut world = start(seed).unwrap();
+        let clients = [0, 1, 2].map(|machine| world.open_client(machine));
+        for client in clients {
+            world.send_commands(client, "MULTI; INCR a; INCR b").unwrap();
+            expect(&mut world, client, "OK; QUEUED; QUEUED").unwrap();
+        }
+        let first = leader(&world);
+        world.add_to_all(first, || QueuedInput::Failover);
+        world.pass_time(1_000 * MS).unwrap();
+        let client = clients[leader(&world)];
+        depose_during(&mut world, &[(client, "INCR a; EXEC")], survive).unwrap();
+        world.send_commands(client, "MGET a b").unwrap();
+        expect(&mut world, client, "QUEUED; [1 1 2]; [2 1]").unwrap();
+    }
 }

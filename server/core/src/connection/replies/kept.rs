@@ -19,6 +19,8 @@ pub(crate) struct Boundary {
     pub is_watching: bool,
     /// The replies of all earlier commands lie within this many reply segments.
     pub segment_count: u64,
+    /// So much of the input after the boundary is a replay, which may have internal commands.
+    pub replay_bytes: usize,
 }
 
 /// Something that happened to a command, and that cannot be derived from its input.

@@ -9,7 +9,7 @@ use engine::reply::{Protocol, Reply};
 use replication::ids::Term;
 
 use super::outcome::{Combination, NUMBER_COUNT, Outcome};
-use super::scanner::{ScanResult, Scanner};
+use super::scanner::is_one_reply;
 
 #[derive(Debug)]
 pub(crate) struct Ledger {
@@ -112,7 +112,8 @@ impl Ledger {
             let replies = queued.collect::<Option<Vec<_>>>().filter(|it| !it.is_empty())?;
             Some([format!("*{}\r\n", replies.len()).into_bytes(), replies.concat()].concat())
         });
-        Finding { has_changed, reply: reply.filter(|reply| is_whole(reply)) }
+        // A transaction may be logged before all cores have answered.
+        Finding { has_changed, reply: reply.filter(|reply| is_one_reply(reply)) }
     }
 
     fn of(&self, first: u64, last: u64) -> impl Iterator<Item = &Outcome<Box<[u8]>>> {
@@ -145,12 +146,6 @@ impl Ledger {
         }
         Some(out)
     }
-}
-
-/// Whether this is one complete reply. A transaction may be logged before all cores have answered.
-fn is_whole(reply: &[u8]) -> bool {
-    let scanned = (!reply.is_empty()).then(|| Scanner::default().scan(reply));
-    matches!(scanned, Some((len, ScanResult::Reply { .. })) if len == reply.len())
 }
 
 #[cfg(test)]

@@ -582,7 +582,7 @@ impl Queue {
                 write_mode(&mut out, true);
                 out.extend_from_slice(shown);
             }
-            if let Some(local_reply) = &item.local_reply {
+            if let Some(local_reply) = item.local_reply.as_ref().filter(|it| !it.is_empty()) {
                 write_say(&mut out, local_reply);
             }
         }
@@ -605,11 +605,16 @@ const EXEC: &[u8] = b"EXEC";
 
 /// MULTI, commands, EXEC.
 pub(crate) fn write_transaction(out: &mut Vec<u8>, commands: &[OwnedArgs]) {
+    write_queued(out, commands);
+    write_command(out, [EXEC].into_iter());
+}
+
+/// Encodes a transaction without its EXEC.
+pub(crate) fn write_queued(out: &mut Vec<u8>, commands: &[OwnedArgs]) {
     write_command(out, [&b"MULTI"[..]].into_iter());
     for command in commands {
         write_command(out, command.as_args().iter_from(0));
     }
-    write_command(out, [EXEC].into_iter());
 }
 
 /// The length of the trailing command whose reply the client gets; `usize::MAX` for all.

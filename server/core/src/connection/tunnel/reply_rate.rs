@@ -3,7 +3,7 @@
 //! A read's reply is logged only while a write of its connection is in flight too. So a client with
 //! too many large replies has its reads and writes take turns.
 
-use base::limits::{OUTCOME_LARGE_BYTES_MIN, OUTCOME_LARGE_BYTES_PER_S, OUTCOME_REPLY_BYTES_MAX};
+use base::limits::{OUTCOME_LARGE_BYTES_MIN, OUTCOME_LARGE_BYTES_PER_S, OUTCOME_READ_BYTES_MAX};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// How long turns are taken after a reply that the log would not have taken at all.
@@ -22,7 +22,7 @@ impl ReplyRate {
     pub(crate) fn on_reply_end(&mut self, now_ns: u64) {
         let paid_ns = match std::mem::take(&mut self.reply_bytes) {
             ..=OUTCOME_LARGE_BYTES_MIN => return,
-            bytes @ ..=OUTCOME_REPLY_BYTES_MAX => {
+            bytes @ ..=OUTCOME_READ_BYTES_MAX => {
                 let cost_ns = bytes as u64 * SECOND_NS / OUTCOME_LARGE_BYTES_PER_S;
                 (self.paid_ns.max(now_ns) + cost_ns).min(now_ns + 2 * SECOND_NS)
             }
@@ -57,6 +57,6 @@ mod tests {
         assert!(!is_exceeded_by(8 << 10, SECOND_NS / 10_000));
         assert!(!is_exceeded_by(100_000, SECOND_NS / 40));
         assert!(is_exceeded_by(100_000, SECOND_NS / 50));
-        assert!(is_exceeded_by(OUTCOME_REPLY_BYTES_MAX + 1, 20 * SECOND_NS));
+        assert!(is_exceeded_by(OUTCOME_READ_BYTES_MAX + 1, 20 * SECOND_NS));
     }
 }

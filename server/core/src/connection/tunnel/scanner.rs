@@ -211,6 +211,12 @@ impl Scanner {
     }
 }
 
+/// Whether these bytes are exactly one complete reply.
+pub(crate) fn is_one_reply(bytes: &[u8]) -> bool {
+    let scanned = (!bytes.is_empty()).then(|| Scanner::default().scan(bytes));
+    matches!(scanned, Some((len, ScanResult::Reply { .. })) if len == bytes.len())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

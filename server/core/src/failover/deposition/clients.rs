@@ -13,10 +13,11 @@ use faults::Fault;
 use super::state::{FrozenClient, KeptCommand};
 use crate::admin::transaction::multi;
 use crate::connection::listener::Mode;
-use crate::connection::replies::kept::Trace;
+use crate::connection::replies::kept::{Boundary, Trace};
 use crate::connection::timeout::with_rest;
 use crate::connection::tunnel::queue::settlement::DoubtCause;
-use crate::connection::tunnel::words::{write_command, write_mode};
+use crate::connection::tunnel::scanner::is_one_reply;
+use crate::connection::tunnel::words::{MODE, SAY, write_command, write_mode};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -73,12 +74,18 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, DoubtCause
     let (without_slot, batched) = count_waiting(connection).ok_or(DoubtCause::Unlogged)?;
     let (replies, count) = (&connection.replies, connection.replies.origin.count);
     let unanswered = replies.unsent_count().ok_or(DoubtCause::Unlogged)? + without_slot;
-    let answered =
+    let replied =
         (count + batched as u64).checked_sub(unanswered as u64).ok_or(DoubtCause::Unlogged)?;
-    let boundary = replies.kept.boundaries.iter().rfind(|it| it.count <= answered);
+    let boundary = replies.kept.boundaries.iter().rfind(|it| it.count <= replied);
     let boundary = *boundary.ok_or(DoubtCause::Oversized)?;
     let input = &replies.kept.bytes[boundary.offset..];
-    let (mut commands, ends) = parse(input, boundary.count + 1..=count + batched as u64);
+    let consumed_count = (count - boundary.count) as usize;
+    let (mut commands, end) = parse(input, boundary, consumed_count + batched);
+    let begun = commands.get(..consumed_count + batched).ok_or(DoubtCause::Unlogged)?;
+    // A muted command counts as answered only once a later command is.
+    let audible = begun.iter().filter(|it| !it.is_muted).map(|it| it.number);
+    let answered = [boundary.count].into_iter().chain(audible).nth_back(unanswered);
+    let answered = answered.ok_or(DoubtCause::Oversized)?;
     let is_irregular = |command: &KeptCommand| {
         let is_irregular = |spec: &CommandSpec| match spec.is_subscribe() {
             true => command.number > answered,
@@ -86,12 +93,20 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, DoubtCause
         };
         command.spec.is_some_and(is_irregular)
             || matches!(command.server_command(), Some(ServerCommand::Reset))
+            || command.is_said && !is_one_reply(command.args.as_args().at(1))
     };
     // The kept input must agree with what the connection has consumed.
-    let consumed_count = (count - boundary.count) as usize;
-    if commands.len() != consumed_count + batched
-        || ends[consumed_count] + connection.query.received_bytes() != input.len()
-        || batched > 0 && connection.query.is_lent()
+    let consumed_bytes = input.len().checked_sub(connection.query.received_bytes());
+    let consumed_bytes = consumed_bytes.ok_or(DoubtCause::Unlogged)?;
+    let is_between = |position: usize| {
+        let before = position.checked_sub(1).map_or(0, |it| commands[it].range.end);
+        (before..=commands.get(position).map_or(end, |it| it.range.start)).contains(&consumed_bytes)
+    };
+    // Subscriptions and tracking are restored before the first command of a replay.
+    let is_restoring = connection.replays_own() && consumed_count == 0;
+    if !is_between(consumed_count)
+        || is_restoring
+        || consumed_bytes < end && connection.query.is_lent()
         || commands.iter().any(is_irregular)
     {
         return Err(DoubtCause::Unlogged);
@@ -102,12 +117,13 @@ fn take_commands(connection: &mut Connection) -> Result<FrozenClient, DoubtCause
             commands[position as usize].traces.push(trace);
         }
     }
-    connection.query.consume(ends[commands.len()] - ends[consumed_count]);
+    connection.query.consume(end - consumed_bytes);
+    connection.replays.clear();
+    connection.count_commands((commands.len() - consumed_count) as u64);
     let (conn, was_watching) = (connection.id, boundary.is_watching);
     let client = FrozenClient { conn, began_ns, commands, answered, was_watching };
     // A pending QUIT is among the kept commands, and will run again.
     connection.closing = false;
-    connection.count_commands(batched as u64);
     connection.replies.check.adjust(batched as i64);
     connection.parser.reset();
     Ok(client)
@@ -146,32 +162,43 @@ fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
     }
 }
 
-/// Parses one command for each number, until the input ends. Also returns the offsets: element `n`
-/// is the end of the first `n` commands.
-fn parse(input: &[u8], numbers: impl Iterator<Item = u64>) -> (Vec<KeptCommand>, Vec<usize>) {
+/// Parses the input after a boundary: its whole replay, and at least `count` commands if it has
+/// that many. Also returns the length of what was parsed.
+fn parse(input: &[u8], boundary: Boundary, count: usize) -> (Vec<KeptCommand>, usize) {
     let limits = ParseLimits { authenticated: true, bulk_bytes_max: input.len() as i64 };
     let mut commands = Vec::new();
-    let mut start = 0;
-    let mut numbers = numbers.peekable();
-    let mut ends = vec![0];
-    while let Some(&number) = numbers.peek() {
+    let (mut start, mut is_muted) = (0, false);
+    while commands.len() < count || start < boundary.replay_bytes {
         let mut parser = Parser::default();
-        match parser.parse(&input[start..], limits) {
-            Ok(Parsed::Command { consumed, inline }) => {
-                let words = if inline { &parser.inline_words } else { &input[start..] };
-                let args = Args::new(words, &parser.ranges);
-                let spec = find_command(args).ok();
-                let args = OwnedArgs::copy_of(args);
-                commands.push(KeptCommand { number, args, spec, traces: Vec::new() });
+        let (consumed, words) = match parser.parse(&input[start..], limits) {
+            Ok(Parsed::Command { consumed, inline: true }) => (consumed, &parser.inline_words[..]),
+            Ok(Parsed::Command { consumed, .. }) => (consumed, &input[start..]),
+            Ok(Parsed::Empty { consumed }) => {
                 start += consumed;
-                ends.push(start);
-                numbers.next();
+                continue;
             }
-            Ok(Parsed::Empty { consumed }) => start += consumed,
             Ok(Parsed::Incomplete) | Err(_) => break,
+        };
+        let args = Args::new(words, &parser.ranges);
+        let is_internal = start < boundary.replay_bytes && args.at(0).starts_with(&[0]);
+        if is_internal && args.at(0) != SAY {
+            if args.at(0) == MODE {
+                is_muted = args.at(1) == b"off";
+            }
+        } else {
+            commands.push(KeptCommand {
+                number: boundary.count + 1 + commands.len() as u64,
+                range: start..start + consumed,
+                args: OwnedArgs::copy_of(args),
+                spec: find_command(args).ok(),
+                traces: Vec::new(),
+                is_muted: is_muted && start < boundary.replay_bytes && !is_internal,
+                is_said: is_internal,
+            });
         }
+        start += consumed;
     }
-    (commands, ends)
+    (commands, start)
 }
 
 impl FrozenClient {
@@ -212,7 +239,8 @@ impl FrozenClient {
         let is_refusal = |reply: &[u8]| {
             [READ_ONLY, IN_DOUBT].iter().any(|text| reply[1..].starts_with(text.as_bytes()))
         };
-        if !connection.replies.keep_first((last_done - self.answered) as usize, is_refusal) {
+        let reply_count = done.iter().filter(|it| it.number > self.answered && !it.is_muted).count();
+        if !connection.replies.keep_first(reply_count, is_refusal) {
             return Err(DoubtCause::Withheld);
         }
         let counters = &mut core.context.counters;
@@ -243,6 +271,11 @@ impl FrozenClient {
         }
         connection.replies.discard_from(start);
 
+        let last_replayed = lost.iter().rposition(|it| it.is_muted || it.is_said);
+        let (replayed, plain) = lost.split_at(last_replayed.map_or(0, |it| it + 1));
+        if !replayed.is_empty() {
+            connection.replays.push(None);
+        }
         let mut input = Vec::new();
         let messages = lost_messages(done, last_message);
         if !messages.is_empty() && !Fault::LostMessageAnswered.is_injected() {
@@ -251,13 +284,20 @@ impl FrozenClient {
             messages.iter().for_each(|it| write_command(&mut input, it.as_args().iter_from(0)));
             write_end(&mut input, Some(ReplyMode::On));
         }
-        for command in lost {
-            let args = command.repetition(core.context.now.mono_ns);
-            write_command(&mut input, args.as_args().iter_from(0));
+        let now_ns = core.context.now.mono_ns;
+        for command in replayed {
+            write_mode(&mut input, !command.is_muted);
+            write_command(&mut input, command.repetition(now_ns).as_args().iter_from(0));
+        }
+        if !replayed.is_empty() {
+            write_end(&mut input, Some(ReplyMode::On));
+        }
+        for command in plain {
+            write_command(&mut input, command.repetition(now_ns).as_args().iter_from(0));
         }
         connection.query.prepend(input);
         connection.parser.reset();
-        connection.replies.check.adjust(-(lost.len() as i64));
+        connection.replies.check.adjust(-(plain.len() as i64));
         connection.replies.order.has_read_ahead |= connection.reads_replica;
         connection.needs_bytes = false;
         connection.replies.kept.is_frozen = false;

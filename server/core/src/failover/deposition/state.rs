@@ -1,5 +1,7 @@
 //! The state of a deposed leader's core, and of its frozen clients.
 
+use std::ops::Range;
+
 use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
 use engine::command::spec::CommandSpec;
@@ -41,8 +43,14 @@ pub(super) struct FrozenClient {
 
 pub(super) struct KeptCommand {
     pub(super) number: u64,
+    /// Its place in the input after the boundary.
+    pub(super) range: Range<usize>,
     pub(super) args: OwnedArgs,
     /// `None` for an unknown command.
     pub(super) spec: Option<&'static CommandSpec>,
     pub(super) traces: Vec<Trace>,
+    /// The command belongs to a replay, which has suppressed its reply.
+    pub(super) is_muted: bool,
+    /// The command belongs to a replay, and only emits a reply that the follower had made.
+    pub(super) is_said: bool,
 }

@@ -1,6 +1,6 @@
 //! Reads what the leader sends through a tunnel: its hello, replies, pushes and control messages.
 
-use base::limits::OUTCOME_REPLY_BYTES_MAX;
+use base::limits::TUNNEL_OUTCOME_BYTES_MAX;
 use base::machine::io::Output;
 use faults::Fault;
 use replication::link::hello::HELLO_BYTES;
@@ -89,7 +89,7 @@ impl Tunnels {
         }
         match item {
             // Once a part of a reply has reached the client, its command cannot be sent again.
-            ScanResult::Part if tunnel.reply_rate.reply_bytes <= OUTCOME_REPLY_BYTES_MAX => {
+            ScanResult::Part if tunnel.reply_rate.reply_bytes <= TUNNEL_OUTCOME_BYTES_MAX => {
                 tunnel.partial_value.extend_from_slice(chunk)
             }
             ScanResult::Part | ScanResult::Reply { .. } if !pass_on_reply(tunnel, chunk, out) => {

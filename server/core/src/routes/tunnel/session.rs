@@ -66,8 +66,8 @@ pub(crate) fn session_of(connection: &Connection) -> Vec<u8> {
     out
 }
 
-/// Encodes the end of a replay, which restores the client's reply mode and open transaction.
-/// Without a mode, the one that the replay has set stays.
+/// Encodes the end of a replay, which restores the client's reply mode, and a transaction that was
+/// set aside for the replay. Without a mode, the one that the replay has set stays.
 pub(crate) fn write_end(out: &mut Vec<u8>, mode: Option<ReplyMode>) {
     let mode: &[u8] = match mode {
         Some(ReplyMode::On | ReplyMode::Skipping) => b"on",
@@ -108,12 +108,13 @@ pub(crate) fn obey(
         }
         (SAY, 2) if connection.replays_own() => {
             connection.replies.begin().0.extend_from_slice(args.at(1));
+            // A deposed leader finds the unanswered commands by counting replies.
+            connection.replies.origin.count += 1;
             Some(())
         }
         (END, 2) if connection.replays_own() => {
-            let transaction = connection.replays.pop().flatten();
-            if !Fault::WaitingQueued.is_injected() {
-                connection.transaction = transaction;
+            if let Some(transaction) = connection.replays.pop().flatten() {
+                connection.transaction = Some(transaction);
             }
             // This command must not use up a SKIP.
             let same = match connection.reply_mode {

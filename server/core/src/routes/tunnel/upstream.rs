@@ -22,7 +22,8 @@ use super::state::Tunnels;
 use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::connection::tunnel::queue::settlement::DoubtCause;
-use crate::connection::tunnel::words::write_command;
+use crate::connection::tunnel::queue::write_queued;
+use crate::connection::tunnel::words::{write_command, write_mode};
 use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
@@ -253,7 +254,7 @@ impl Tunnels {
         tunnel.write_resumption(&mut replay);
         let has_work = tunnel.has_work() || !replay.is_empty();
         connection.replies.allows_backlog = !tunnel.resubscription.is_empty();
-        // As ordinary input, the commands outlast a deposition of this node too (ADR 113).
+        // Ordinary input may take every route, and a drain can cut it while a command blocks.
         let is_plain = replay.is_empty()
             && connection.transaction.is_none()
             && connection.reply_mode == ReplyMode::On
@@ -269,24 +270,31 @@ impl Tunnels {
                 None
             }
         };
+        let (mut replay_bytes, mut failed_transaction, mut may_keep) = (0, None, true);
         if has_work || next.is_some() {
             if is_plain {
                 connection.replies.check.adjust(-(count as i64));
             } else {
-                connection.replays.push(match Fault::WaitingQueued.is_injected() {
-                    true => None,
-                    false => connection.transaction.take(),
-                });
+                match connection.transaction.take_if(|_| !Fault::WaitingQueued.is_injected()) {
+                    Some(open) if !open.failed => {
+                        write_mode(&mut replay, false);
+                        write_queued(&mut replay, open.commands());
+                    }
+                    failed => failed_transaction = failed,
+                }
                 let mode = match connection.reply_mode {
                     ReplyMode::Skipping if next.is_some() => ReplyMode::SkipNext,
                     mode => mode,
                 };
-                write_end(&mut replay, (!tunnel.queue.sets_reply_mode()).then_some(mode));
+                let mode = (!tunnel.queue.sets_reply_mode()).then_some(mode);
+                write_end(&mut replay, mode);
+                replay_bytes = replay.len();
+                may_keep = mode == Some(ReplyMode::On) && failed_transaction.is_none();
             }
             if let Some(command) = next {
                 write_command(&mut replay, command.as_args().iter_from(0));
                 // Unless it is part of an outer replay, it arrives for a second time.
-                connection.replies.check.adjust(-i64::from(connection.replays.len() <= 1));
+                connection.replies.check.adjust(-i64::from(connection.replays.is_empty()));
             }
             connection.reply_mode = ReplyMode::On;
             connection.query.prepend(replay);
@@ -295,7 +303,17 @@ impl Tunnels {
         }
         self.end_tunnel(context, connection);
         connection.replies.kept.stop();
-        connection.keep_for_deposition(&[], context.kept_input_bytes_max(), context.now.mono_ns);
+        // The commands outlast a deposition of this node too (ADR 113).
+        if may_keep {
+            let bytes_max = context.kept_input_bytes_max();
+            connection.keep_for_deposition(&[], bytes_max, context.now.mono_ns);
+        }
+        if replay_bytes > 0 {
+            connection.replays.push(failed_transaction);
+            if let Some(boundary) = connection.replies.kept.boundaries.back_mut() {
+                boundary.replay_bytes = replay_bytes;
+            }
+        }
     }
 
     /// Disconnects the client after its buffered replies are sent.
