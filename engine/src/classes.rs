@@ -3,12 +3,14 @@
 use std::fmt::{self, Write};
 use std::ops::BitOr;
 
-/// One bit each, in the order in which CONFIG GET prints them.
-const LETTERS: &[u8] = b"g$lshzxetdnocKEm";
+/// One bit each, from the lowest.
+const LETTERS: &[u8] = b"g$lshzxetdnocKEmaSTIV";
+/// The order in which CONFIG GET prints them.
+const PRINTED_LETTERS: &[u8] = b"g$lshzxetdanocKEmSTIV";
 
 /// A set of classes. Nodes exchange the bits, so their meaning is fixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Classes(pub u16);
+pub struct Classes(pub u32);
 
 impl Classes {
     pub(crate) const GENERIC: Classes = Classes(1 << 0);
@@ -21,15 +23,22 @@ impl Classes {
     pub const EVICTED: Classes = Classes(1 << 7);
     pub const STREAM: Classes = Classes(1 << 8);
     pub const MODULE: Classes = Classes(1 << 9);
-    /// `A`: all classes above.
-    const ALIAS_ALL: Classes = Classes((1 << 10) - 1);
+    /// `A`: all classes above, and that of arrays.
+    const ALIAS_ALL: Classes = Classes(((1 << 10) - 1) | Classes::ARRAY.0);
     pub const NEW: Classes = Classes(1 << 10);
     pub(crate) const OVERWRITTEN: Classes = Classes(1 << 11);
     pub const TYPE_CHANGED: Classes = Classes(1 << 12);
-    /// The two kinds of channel.
+    /// The two kinds of channel for events of keys.
     pub const KEYSPACE: Classes = Classes(1 << 13);
     pub const KEYEVENT: Classes = Classes(1 << 14);
     pub const MISS: Classes = Classes(1 << 15);
+    pub const ARRAY: Classes = Classes(1 << 16);
+    /// The four kinds of channel for events that name fields or members.
+    pub const SUBKEYSPACE: Classes = Classes(1 << 17);
+    pub const SUBKEYEVENT: Classes = Classes(1 << 18);
+    pub const SUBKEYSPACE_ITEM: Classes = Classes(1 << 19);
+    pub const SUBKEYSPACE_EVENT: Classes = Classes(1 << 20);
+    const SUBKEY_CHANNELS: Classes = Classes(0b1111 << 17);
 
     /// `None` if a letter names no class.
     pub fn parse(letters: &[u8]) -> Option<Classes> {
@@ -46,7 +55,12 @@ impl Classes {
 
     /// Nothing is published without a kind of channel.
     pub fn has_channel(self) -> bool {
-        self.has(Classes::KEYSPACE | Classes::KEYEVENT)
+        self.has(Classes::KEYSPACE | Classes::KEYEVENT | Classes::SUBKEY_CHANNELS)
+    }
+
+    /// Whether events are to name their fields and members.
+    pub fn has_subkeys(self) -> bool {
+        self.has(Classes::SUBKEY_CHANNELS)
     }
 }
 
@@ -65,7 +79,8 @@ impl fmt::Display for Classes {
             bits &= !Classes::ALIAS_ALL.0;
             f.write_char('A')?;
         }
-        let mut named = LETTERS.iter().zip(0..).filter(|(_, bit)| bits >> bit & 1 == 1);
-        named.try_for_each(|(letter, _)| f.write_char(char::from(*letter)))
+        let is_named =
+            |letter: &&u8| Classes::parse(&[**letter]).is_some_and(|it| it.0 & bits != 0);
+        PRINTED_LETTERS.iter().filter(is_named).try_for_each(|it| f.write_char(char::from(*it)))
     }
 }

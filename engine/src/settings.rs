@@ -15,6 +15,8 @@ pub struct Settings {
     pub active_expire: bool,
     pub cluster_enabled: bool,
     pub eviction: Eviction,
+    /// The bounds of a stream that first gets an idempotent id without XCFGSET.
+    pub idempotence: IdempotenceBounds,
     pub entry: EntryLimits,
     /// Set while a script calls commands.
     pub is_in_script: bool,
@@ -74,6 +76,23 @@ impl Settings {
         let is_due = after >= UNCHECKED_BYTES_MAX
             && after / UNCHECKED_BYTES_MAX > before / UNCHECKED_BYTES_MAX;
         if is_due && !(self.can_spare)(after) { Err(CommandError::new(NO_MEMORY)) } else { Ok(()) }
+    }
+}
+
+/// How long, and how many for each producer, a stream keeps idempotent ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdempotenceBounds {
+    pub duration_s: u64,
+    pub len_max: u64,
+}
+
+impl IdempotenceBounds {
+    pub const MAX: IdempotenceBounds = IdempotenceBounds { duration_s: 86_400, len_max: 10_000 };
+}
+
+impl Default for IdempotenceBounds {
+    fn default() -> IdempotenceBounds {
+        IdempotenceBounds { duration_s: 100, len_max: 100 }
     }
 }
 
@@ -177,6 +196,7 @@ impl Default for Settings {
             active_expire: true,
             cluster_enabled: false,
             eviction: Eviction::default(),
+            idempotence: IdempotenceBounds::default(),
             entry: EntryLimits::default(),
             is_in_script: false,
             is_in_job: false,
@@ -223,22 +243,26 @@ pub enum Policy {
     AllkeysLru,
     AllkeysLfu,
     AllkeysRandom,
+    AllkeysLrm,
     VolatileLru,
     VolatileLfu,
     VolatileRandom,
     VolatileTtl,
+    VolatileLrm,
 }
 
 impl Policy {
     /// In the order in which Redis's errors name them.
-    pub const ALL: [(&str, Policy); 8] = [
+    pub const ALL: [(&str, Policy); 10] = [
         ("volatile-lru", Policy::VolatileLru),
         ("volatile-lfu", Policy::VolatileLfu),
         ("volatile-random", Policy::VolatileRandom),
         ("volatile-ttl", Policy::VolatileTtl),
+        ("volatile-lrm", Policy::VolatileLrm),
         ("allkeys-lru", Policy::AllkeysLru),
         ("allkeys-lfu", Policy::AllkeysLfu),
         ("allkeys-random", Policy::AllkeysRandom),
+        ("allkeys-lrm", Policy::AllkeysLrm),
         ("noeviction", Policy::Noeviction),
     ];
 
@@ -267,6 +291,7 @@ impl Policy {
                 | Policy::VolatileLfu
                 | Policy::VolatileRandom
                 | Policy::VolatileTtl
+                | Policy::VolatileLrm
         )
     }
 

@@ -27,6 +27,7 @@ for n = 1, 1500 do
   redis.call('SADD', 'long:set', text)
   redis.call('HSET', 'long:hash', text, n)
   redis.call('HSETEX', 'long:fields', 'EX', 9000 + n, 'FIELDS', 1, text, n)
+  redis.call('SADDEX', 'long:members', 'EX', 9000 + n, 'MEMBERS', 1, text)
   redis.call('ZADD', 'long:sorted', n / 7, text)
   redis.call('XADD', 'long:stream', n, 'f', text)
   redis.call('BF.ADD', 'long:filter', text)

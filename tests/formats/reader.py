@@ -24,14 +24,16 @@ from xxhash import xxh3_128_intdigest
 
 STRING, LIST, SET, HASH, ZSET, STREAM, TIMED_HASH = range(1, 8)
 EXTENSION = 13
-IMAGES = [*range(1, 8), EXTENSION]
+TIMED_SET = 15
+IMAGES = [*range(1, 8), EXTENSION, TIMED_SET]
+TIMED = {TIMED_HASH: HASH, TIMED_SET: SET}
 
 # Layouts: b bytes, v varint, i id, B u8, H u16, I u32, q i64, d f64.
 ELEMENTS = {LIST: "b", SET: "b", HASH: "bb", ZSET: "db"}
 EFFECTS = {
     1: "", 2: "b", 3: "qb", 4: "b", 5: "b", 6: "vb", 7: "q", 8: "", 9: "qb", 10: "", 11: "v",
     12: "b", 16: "bb", 17: "b", 18: "qb", 19: "b", 20: "b", 21: "b", 22: "v", 23: "v", 24: "vb",
-    25: "vb", 26: "vv", 32: "b", 33: "b", 40: "db", 41: "b", 48: "", 49: "Bb",
+    25: "vb", 26: "vv", 32: "b", 33: "b", 34: "qb", 35: "b", 40: "db", 41: "b", 48: "", 49: "Bb",
     56: "b", 57: "", 58: "qb",
 }
 EDITS = {
@@ -170,8 +172,8 @@ class Value:
 
 
 def image(kind: int, data: Input, at: int = -1) -> Value:
-    if kind == TIMED_HASH:
-        return Value(HASH, image(HASH, data).data, image(ZSET, data).data, at)
+    if kind in TIMED:
+        return Value(TIMED[kind], image(TIMED[kind], data).data, image(ZSET, data).data, at)
     content: Any
     if kind == STRING:
         content = data.read()
@@ -192,7 +194,7 @@ def image(kind: int, data: Input, at: int = -1) -> Value:
 
 def join(kind: int, pieces: list[Any]) -> bytes:
     """The content of a whole value."""
-    if kind == TIMED_HASH:
+    if kind in TIMED:
         return b"".join(join(HASH, [p for p in pieces if p[0] == ordinal]) for ordinal in (0, 1))
     if kind == EXTENSION:
         return b"".join(piece[2][piece[0] > 1 :] for piece in pieces)
@@ -216,9 +218,9 @@ def change(value: Value, effect: tuple[Any, ...]) -> None:
         case 17 | 33 | 41, member:
             data.pop(member, None)
             value.deadlines.pop(member, None)
-        case 18, at, field:
+        case 18 | 34, at, field:
             value.deadlines[field] = at
-        case 19, field:
+        case 19 | 35, field:
             value.deadlines.pop(field, None)
         case 20, item:
             data.insert(0, item)

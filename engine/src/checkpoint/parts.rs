@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 
 use crate::codec::{DecodeError, Reader};
 use crate::hash::Hasher64;
-use crate::image::{EXPIRING_HASH, EXTENSION, HASH, LIST, SET, SORTED_SET, STREAM, STRING};
+use crate::image::{
+    EXPIRING_HASH, EXPIRING_SET, EXTENSION, HASH, LIST, SET, SORTED_SET, STREAM, STRING,
+};
 use crate::keyspace::entry::Value;
 use crate::limits::PREFETCHED_KEYS_MAX;
 use crate::types::{self, Extension};
 use crate::value::Text;
-use crate::value::expiring_hash::DEADLINES_ORDINAL;
+use crate::value::expiring::{DEADLINES_ORDINAL, Expiring, Named};
 use crate::value::limits::EncodingLimits;
 use crate::value::list::End;
 use crate::value::zset::Gathered;
-use crate::value::{ExpiringHash, Hash, List, Set, Stream};
+use crate::value::{ExpiringHash, ExpiringSet, Hash, List, Set, Stream};
 
 /// A partially loaded value.
 pub struct Parts {
@@ -37,6 +39,7 @@ enum Partial {
     Set(Set),
     Hash(Hash),
     ExpiringHash(ExpiringHash),
+    ExpiringSet(ExpiringSet),
     ZSet(Gathered),
     Extension {
         value: Extension,
@@ -81,12 +84,15 @@ impl Parts {
             LIST => Partial::List { list: List::new(), next: 1, out_of_order: BTreeMap::new() },
             SET => Partial::Set(Set::with_room(capacity, limits, hasher)),
             HASH => Partial::Hash(Hash::with_room(capacity, limits, hasher)),
-            // At least half of its elements are fields.
+            // At least half of its elements are parts.
             EXPIRING_HASH => Partial::ExpiringHash(ExpiringHash::new(Hash::with_room(
                 capacity / 2,
                 limits,
                 hasher,
             ))),
+            EXPIRING_SET => {
+                Partial::ExpiringSet(ExpiringSet::new(Set::with_room(capacity / 2, limits, hasher)))
+            }
             SORTED_SET => Partial::ZSet(Gathered::with_room(capacity, hasher)),
             EXTENSION => Partial::Extension { value: Extension::default(), next: 1 },
             STREAM => Partial::Stream { stream: Box::default(), next: 1 },
@@ -131,12 +137,11 @@ impl Parts {
             }
             Partial::Set(set) => add_all(set, elements, reader, limits, hasher),
             Partial::Hash(hash) => add_all(hash, elements, reader, limits, hasher),
-            Partial::ExpiringHash(hash) if ordinal == DEADLINES_ORDINAL => {
-                hash.read_deadlines(elements, &mut reader, limits, hasher)?;
-                if reader.is_empty() { Ok(()) } else { Err(TRAILING) }
-            }
             Partial::ExpiringHash(hash) => {
-                add_all(hash.fields_mut(), elements, reader, limits, hasher)
+                add_to_expiring(hash, (ordinal, elements), reader, limits, hasher)
+            }
+            Partial::ExpiringSet(set) => {
+                add_to_expiring(set, (ordinal, elements), reader, limits, hasher)
             }
             Partial::ZSet(gathered) => add_all(gathered, elements, reader, limits, hasher),
             Partial::Extension { value, next } => {
@@ -165,6 +170,7 @@ impl Parts {
             Partial::Set(set) => Value::Set(set),
             Partial::Hash(hash) => Value::Hash(hash),
             Partial::ExpiringHash(hash) => Value::ExpiringHash(Box::new(hash)),
+            Partial::ExpiringSet(set) => Value::ExpiringSet(Box::new(set)),
             Partial::ZSet(gathered) => Value::ZSet(gathered.into_zset(limits, hasher)),
             Partial::Extension { value, .. } => Value::Extension(value),
             Partial::Stream { stream, .. } => Value::Stream(stream),
@@ -264,6 +270,20 @@ fn add_all(
         }
         remaining -= count;
     }
+    if reader.is_empty() { Ok(()) } else { Err(TRAILING) }
+}
+
+fn add_to_expiring(
+    value: &mut Expiring<impl Elements + Named>,
+    (ordinal, elements): (u64, u64),
+    mut reader: Reader<'_>,
+    limits: &EncodingLimits,
+    hasher: &Hasher64,
+) -> Result<(), PartsError> {
+    if ordinal != DEADLINES_ORDINAL {
+        return add_all(value.plain_mut(), elements, reader, limits, hasher);
+    }
+    value.read_deadlines(elements, &mut reader, limits, hasher)?;
     if reader.is_empty() { Ok(()) } else { Err(TRAILING) }
 }
 

@@ -85,7 +85,7 @@ pub(crate) fn read<'a>(reader: &mut Reader<'a>) -> Result<Record<'a>, DecodeErro
     let byte = reader.u8()?;
     let (kind, expires) = (byte & !EXPIRES, byte & EXPIRES != 0);
     match kind {
-        1..=7 | crate::image::EXTENSION | REFERENCE => {
+        1..=7 | crate::image::EXTENSION | crate::image::EXPIRING_SET | REFERENCE => {
             let head = read_head(reader, expires)?;
             Ok(Record::Whole { head, kind, content: reader.bytes()? })
         }

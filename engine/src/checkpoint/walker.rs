@@ -364,6 +364,9 @@ impl Walker {
             ValueMut::ExpiringHash(hash) => {
                 (hash.memory_bytes() > max && hash.begin_walk(), hash.element_count())
             }
+            ValueMut::ExpiringSet(set) => {
+                (set.memory_bytes() > max && set.begin_walk(), set.element_count())
+            }
         };
         if !begun {
             return None;
@@ -500,6 +503,7 @@ fn next_piece(walk: &mut ValueWalk, value: &mut ValueMut<'_>) -> Option<Piece> {
         ValueMut::ZSet(zset) => zset.next_piece(),
         ValueMut::Stream(stream) => stream.next_piece(),
         ValueMut::ExpiringHash(hash) => hash.next_piece(),
+        ValueMut::ExpiringSet(set) => set.next_piece(),
     }
 }
 
@@ -513,5 +517,6 @@ fn end_walk(value: ValueMut<'_>, limits: &EncodingLimits) {
         ValueMut::ZSet(zset) => zset.end_walk(),
         ValueMut::Stream(stream) => stream.end_walk(),
         ValueMut::ExpiringHash(hash) => hash.end_walk(),
+        ValueMut::ExpiringSet(set) => set.end_walk(),
     }
 }

@@ -62,6 +62,7 @@ pub fn listpack(call: &mut Call<'_, '_>) -> CommandResult {
         ValueRef::Set(set) => (set.len(), set.memory_bytes()),
         ValueRef::Hash(hash) => (2 * hash.len(), hash.plain_bytes()),
         ValueRef::ExpiringHash(hash) => (2 * hash.element_count(), hash.memory_bytes()),
+        ValueRef::ExpiringSet(set) => (2 * set.plain().len(), set.memory_bytes()),
         ValueRef::ZSet(zset) => (2 * zset.len(), zset.memory_bytes()),
         _ => return Err(SYNTAX),
     };

@@ -6,39 +6,15 @@ use super::random::{self, parse_count};
 use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
 use crate::error::{CommandError, CommandResult, NAN_OR_INFINITY, OVERFLOW, wrong_arity};
 use crate::keyspace::Missing;
+use crate::keyspace::expiring::update_either;
 use crate::number::extended::Extended;
 use crate::number::parse_i64;
 use crate::reply::Reply;
-use crate::value::LiveFields;
+use crate::value::{Hash, LiveFields};
 
 const HASH_VALUE_NOT_AN_INTEGER: CommandError =
     CommandError::new("ERR hash value is not an integer");
 const HASH_VALUE_NOT_A_FLOAT: CommandError = CommandError::new("ERR hash value is not a float");
-
-/// `Space::update` for a hash with or without field TTLs. `$fields` are the fields that `$change`
-/// accesses. The plain type is tried first, so that it has no overhead.
-macro_rules! update_hash {
-    ($space:expr, $key:expr, $missing:expr, $fields:expr, |$hash:ident| $change:expr) => {
-        match $space.update::<$crate::value::Hash, _>($key, $missing, |$hash| $change) {
-            Ok(result) => Ok(result),
-            Err(_) => $crate::command::hash::out_of_line(|| {
-                match $space.delete_due_fields($key, $fields)? {
-                    true => $space.update_expiring($key, |$hash| $change),
-                    false => {
-                        $space.update::<$crate::value::Hash, _>($key, $missing, |$hash| $change)
-                    }
-                }
-            }),
-        }
-    };
-}
-pub(super) use update_hash;
-
-#[cold]
-#[inline(never)]
-pub(super) fn out_of_line<R>(run: impl FnOnce() -> R) -> R {
-    run()
-}
 
 pub fn hset(call: &mut Call<'_, '_>) -> CommandResult {
     let created = set_fields(call, "hset")?;
@@ -59,22 +35,24 @@ fn set_fields(call: &mut Call<'_, '_>, command: &str) -> Result<usize, CommandEr
         return Err(wrong_arity(command));
     }
     let fields = || args.iter_from(2).step_by(2);
-    let created = update_hash!(call.space, args.at(1), Missing::Create, fields(), |hash| {
-        let set = |&at: &usize| {
-            // Any pair may change the form, and with it the limit on fields.
-            hash.expect(args.len() / 2 - 1);
-            hash.set(args.at(at), args.at(at + 1))
-        };
-        (2..args.len()).step_by(2).filter(set).count()
-    })?;
+    let created =
+        update_either!(Hash, call.space, args.at(1), Missing::Create, fields(), |hash| {
+            let set = |&at: &usize| {
+                // Any pair may change the form, and with it the limit on fields.
+                hash.expect(args.len() / 2 - 1);
+                hash.set(args.at(at), args.at(at + 1))
+            };
+            (2..args.len()).step_by(2).filter(set).count()
+        })?;
     Ok(created.unwrap_or(0))
 }
 
 pub fn hsetnx(call: &mut Call<'_, '_>) -> CommandResult {
     let (field, value) = (call.args.at(2), call.args.at(3));
-    let created = update_hash!(call.space, call.args.at(1), Missing::Create, [field], |hash| {
-        hash.get(field).is_none() && hash.set(field, value)
-    })?;
+    let created =
+        update_either!(Hash, call.space, call.args.at(1), Missing::Create, [field], |hash| {
+            hash.get(field).is_none() && hash.set(field, value)
+        })?;
     call.reply.flag(created == Some(true));
     Ok(())
 }
@@ -127,9 +105,10 @@ pub fn hvals(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn hdel(call: &mut Call<'_, '_>) -> CommandResult {
     let fields = || call.args.iter_from(2);
-    let deleted = update_hash!(call.space, call.args.at(1), Missing::Skip, fields(), |hash| {
-        fields().filter(|field| hash.delete(field)).count()
-    })?;
+    let deleted =
+        update_either!(Hash, call.space, call.args.at(1), Missing::Skip, fields(), |hash| {
+            fields().filter(|field| hash.delete(field)).count()
+        })?;
     call.reply.count(deleted.unwrap_or(0));
     Ok(())
 }
@@ -157,15 +136,16 @@ pub fn hstrlen(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn hincrby(call: &mut Call<'_, '_>) -> CommandResult {
     let field = call.args.at(2);
     let by = integer(call.args.at(3))?;
-    let sum = update_hash!(call.space, call.args.at(1), Missing::Create, [field], |hash| {
-        let old = match hash.get(field) {
-            Some(text) => parse_i64(text).ok_or(HASH_VALUE_NOT_AN_INTEGER)?,
-            None => 0,
-        };
-        let sum = old.checked_add(by).ok_or(OVERFLOW)?;
-        hash.set_keeping_deadline(field, itoa::Buffer::new().format(sum).as_bytes());
-        Ok::<i64, CommandError>(sum)
-    })?;
+    let sum =
+        update_either!(Hash, call.space, call.args.at(1), Missing::Create, [field], |hash| {
+            let old = match hash.get(field) {
+                Some(text) => parse_i64(text).ok_or(HASH_VALUE_NOT_AN_INTEGER)?,
+                None => 0,
+            };
+            let sum = old.checked_add(by).ok_or(OVERFLOW)?;
+            hash.set_keeping_deadline(field, itoa::Buffer::new().format(sum).as_bytes());
+            Ok::<i64, CommandError>(sum)
+        })?;
     call.reply.integer(sum.transpose()?.unwrap_or(0));
     Ok(())
 }
@@ -176,16 +156,17 @@ pub fn hincrbyfloat(call: &mut Call<'_, '_>) -> CommandResult {
     if !by.is_finite() {
         return Err(CommandError::new("ERR value is NaN or Infinity"));
     }
-    let sum = update_hash!(call.space, call.args.at(1), Missing::Create, [field], |hash| {
-        let old = match hash.get(field) {
-            Some(text) => Extended::parse(text).ok_or(HASH_VALUE_NOT_A_FLOAT)?,
-            None => Extended::ZERO,
-        };
-        let sum = old.plus(by).ok_or(NAN_OR_INFINITY)?.print();
-        hash.check_room(field.len() + sum.len())?;
-        hash.set_keeping_deadline(field, sum.as_bytes());
-        Ok::<String, CommandError>(sum)
-    })?;
+    let sum =
+        update_either!(Hash, call.space, call.args.at(1), Missing::Create, [field], |hash| {
+            let old = match hash.get(field) {
+                Some(text) => Extended::parse(text).ok_or(HASH_VALUE_NOT_A_FLOAT)?,
+                None => Extended::ZERO,
+            };
+            let sum = old.plus(by).ok_or(NAN_OR_INFINITY)?.print();
+            hash.check_room(field.len() + sum.len())?;
+            hash.set_keeping_deadline(field, sum.as_bytes());
+            Ok::<String, CommandError>(sum)
+        })?;
     call.reply.bulk(sum.transpose()?.unwrap_or_default().as_bytes());
     Ok(())
 }

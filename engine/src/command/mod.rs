@@ -3,7 +3,7 @@
 //! - [`table`]: the one table, made of [`spec`]s; [`keys`] and [`place`] derive routing from it.
 //! - [`call`]: a handler's context.
 //! - The families: [`generic`], [`expiry`], [`sort`], [`string`] with [`lcs`], [`hash`], [`set`]
-//!   with [`set_store`], [`hash_expiry`], [`stream`].
+//!   with [`set_store`], `deadlines`, [`stream`].
 //! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
 //!   `vector`. Built on sorted sets: [`geo`].
 //! - The extension types: `json`, [`series`], `bloom`, `sketch` and `suggestions`. `search`: the FT
@@ -22,6 +22,7 @@ mod bloom;
 pub mod call;
 pub(crate) mod cluster_scan;
 pub mod compare;
+mod deadlines;
 pub mod debug;
 pub mod dump;
 pub mod events;
@@ -32,7 +33,6 @@ pub mod generic;
 pub mod geo;
 pub mod glob;
 pub mod hash;
-pub mod hash_expiry;
 pub mod hyperloglog;
 mod increx;
 mod json;

@@ -1,8 +1,9 @@
-//! Moves of several elements between two keys: LMOVEM, BLMOVEM, ZMOVE and ZMOVEMEMBER.
+//! Moves of several elements between two keys: LMOVEM, ZMOVE and their variants.
 //!
 //! The keys may be in different shards. Nothing changes until both have passed all checks.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use super::call::{Block, Call, ServedBy};
 use super::list::{drop_from, peek_end, push_one};
@@ -11,7 +12,7 @@ use super::zset::ZSetUpdate;
 use super::zset_range::score_bound;
 use crate::args::Args;
 use crate::effect::EFFECT_BYTES;
-use crate::error::{CommandError, CommandResult, SYNTAX};
+use crate::error::{CommandError, CommandResult, SYNTAX, wrong_arity};
 use crate::keyspace::waiters::Reading;
 use crate::keyspace::{Missing, Update};
 use crate::number::parse_i64;
@@ -42,16 +43,47 @@ pub(super) fn zmove(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let scores = match args.is(3, "byscore") {
         true if args.len() >= 6 => Some((score_bound(args.at(4))?, score_bound(args.at(5))?)),
-        false if args.is(3, "min") || args.is(3, "max") => None,
-        _ => return Err(SYNTAX),
+        true => return Err(wrong_arity("zmove")),
+        false => check_side(args).map(|()| None)?,
     };
-    let options = args.tail(if scores.is_some() { 6 } else { 4 });
-    let count = match options.len() {
-        0 => scores.map_or(1, |_| usize::MAX),
-        2 if options.is(0, "count") => parse_count(options.at(1))?,
-        _ => return Err(SYNTAX),
-    };
-    let mut members = Vec::new();
+    let count = parse_count_option(args.tail(if scores.is_some() { 6 } else { 4 }))?;
+    let members = select_members(call, scores, count.unwrap_or(scores.map_or(1, |_| usize::MAX)))?;
+    move_members(call, &members)
+}
+
+pub(super) fn bzmove(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
+    check_side(args)?;
+    let timeout_ms = parse_timeout(args.at(4), call.space.now_ms())?;
+    let members = select_members(call, None, parse_count_option(args.tail(5))?.unwrap_or(1))?;
+    // A move onto its own source does nothing, so waiting for it would be futile.
+    if !members.is_empty() || args.at(1) == args.at(2) {
+        return move_members(call, &members);
+    }
+    let block = Block::for_any(vec![1], None, timeout_ms);
+    call.block = Some(Box::new(Block { served_by: ServedBy::Everything, ..block }));
+    Ok(())
+}
+
+fn check_side(args: Args<'_>) -> CommandResult {
+    if args.is(3, "min") || args.is(3, "max") { Ok(()) } else { Err(SYNTAX) }
+}
+
+fn parse_count_option(options: Args<'_>) -> Result<Option<usize>, CommandError> {
+    match options.len() {
+        0 => Ok(None),
+        2 if options.is(0, "count") => parse_count(options.at(1)).map(Some),
+        _ => Err(SYNTAX),
+    }
+}
+
+/// The members that ZMOVE or BZMOVE takes. Checks the types of both keys.
+fn select_members(
+    call: &mut Call<'_, '_>,
+    scores: Option<(Bound<f64>, Bound<f64>)>,
+    count: usize,
+) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
+    let (args, mut members) = (call.args, Vec::new());
     if let Some(zset) = call.space.zset(args.at(1))?.filter(|_| args.at(1) != args.at(2)) {
         let ranks = scores.map_or(0..zset.len(), |(min, max)| zset.ranks_by_score(min, max));
         if count > 1 {
@@ -64,7 +96,7 @@ pub(super) fn zmove(call: &mut Call<'_, '_>) -> CommandResult {
         }
         call.space.zset(args.at(2))?;
     }
-    move_members(call, &members)
+    Ok(members)
 }
 
 pub(super) fn zmovemember(call: &mut Call<'_, '_>) -> CommandResult {

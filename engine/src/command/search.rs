@@ -1,6 +1,8 @@
 //! The FT commands that the engine runs. Queries come here only from transactions and scripts,
 //! which hold all shards. Otherwise the server sends them to the shards' cores.
 
+use std::sync::Arc;
+
 use search::Budget;
 use search::aggregate::OVER_BUDGET;
 use search::limits::{
@@ -9,12 +11,12 @@ use search::limits::{
 use search::request::{Command, Request};
 use search::rows::Partial;
 use search::scan::Cutoff;
-use search::schema::KeyType;
+use search::schema::{KeyType, Schema};
 
 use crate::args::Args;
+use crate::codec::{Reader, put_bytes};
 use crate::command::call::Call;
 use crate::command::spec::CommandSpec;
-use crate::effect::EFFECT_BYTES;
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Space;
 use crate::number::parse_i64;
@@ -26,6 +28,9 @@ use crate::tier::{Blocking, COLD, UNREADABLE};
 
 /// The work that counts as one element of a large command.
 const ELEMENT_NS: usize = 100;
+
+/// The most log bytes that the deletion of a document takes beside its key.
+const DELETION_BYTES: usize = 8;
 
 /// A scan loads at most a quarter as many bytes in this time.
 const SLICE_NS: usize = 10_000_000;
@@ -102,7 +107,7 @@ pub(crate) fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
         .find(call.args.at(1))
         .filter(|_| call.space.db() == 0)
         .ok_or(CommandError::new(UNKNOWN_TO_DROP))?;
-    let query: &[u8] = match call.args.get(2) {
+    let deletes = match call.args.get(2) {
         None | Some(b"") if schema.spares_documents => {
             return Err(CommandError::new(
                 "The documents of an index with SKIPINITIALSCAN cannot be deleted with it, since \
@@ -110,20 +115,14 @@ pub(crate) fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
                  separately",
             ));
         }
-        Some(_) if call.args.is(2, "iftemporary") && schema.spares_documents => b"",
-        None | Some(b"") => b"*",
+        Some(_) if call.args.is(2, "iftemporary") && schema.spares_documents => false,
+        None | Some(b"") => true,
         // The name may have passed to another index since FT.DROPINDEX was admitted.
-        _ if call.args.is(2, "iftemporary") && schema.idle_ms.is_some() => b"*",
-        _ if call.args.is(2, "keepdocs") || call.args.is(2, "iftemporary") => b"",
+        _ if call.args.is(2, "iftemporary") && schema.idle_ms.is_some() => true,
+        _ if call.args.is(2, "keepdocs") || call.args.is(2, "iftemporary") => false,
         _ => return Err(CommandError::new("Unknown argument")),
     };
-    let request = Request::parse(schema.clone(), Command::Aggregate, &[query])
-        .map_err(CommandError::from_text)?;
-    let partial = within_bound(call, &request, |call, budget| {
-        scan_all(&mut call.space, &request, &[], budget)
-    })?;
-    let (_, rows) = partial.best(&request);
-    settings.entry.check_words(rows.iter().map(|row| row.key.len() + EFFECT_BYTES).sum())?;
+    let keys = if deletes { list_documents(call, schema)? } else { Vec::new() };
     let system_shard =
         call.space.shards.get_mut(SYSTEM_SHARD.into()).expect("the command holds all shards");
     system_shard.edit_system(
@@ -131,9 +130,35 @@ pub(crate) fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
         Section::Indexes,
         removal(system_shard.system.records().table(Section::Indexes), &schema.name),
     )?;
-    rows.iter().for_each(|row| _ = call.space.delete(row.key));
+    let mut reader = Reader::new(&keys);
+    while let Ok(key) = reader.bytes() {
+        call.space.delete(key);
+    }
     call.reply.ok();
     Ok(())
+}
+
+/// The keys of an index's documents, each after its length. Fails unless the log and the memory
+/// have room for their deletion.
+fn list_documents(call: &mut Call<'_, '_>, schema: &Arc<Schema>) -> Result<Vec<u8>, CommandError> {
+    // A query brings the index up to date. This one collects no rows.
+    let request = Request::parse(schema.clone(), Command::Search, &[b"*", b"LIMIT", b"0", b"0"])
+        .map_err(CommandError::from_text)?;
+    within_bound(call, &request, |call, budget| scan_all(&mut call.space, &request, &[], budget))?;
+    let (settings, mut keys, mut count) = (call.space.settings, Vec::new(), 0);
+    for shard in call.space.shards.held() {
+        let mut logged_bytes = 0;
+        for key in shard.indexed_keys(schema).expect("the query has found the index up to date") {
+            count += 1;
+            call.bound.admit(count)?;
+            // The log takes as much memory as this list.
+            settings.check_growth(2 * keys.len(), 2 * (keys.len() + key.len() + 1))?;
+            put_bytes(&mut keys, key);
+            logged_bytes += key.len() + DELETION_BYTES;
+        }
+        settings.entry.check_copied(shard.effects.len(), logged_bytes)?;
+    }
+    Ok(keys)
 }
 
 /// As in Redis, a flush of database 0 drops the indexes.

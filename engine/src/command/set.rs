@@ -6,38 +6,36 @@ use super::random::{self, parse_count};
 use super::scan::{Scanned, parse_cursor, parse_options, write_scan};
 use crate::effect::EFFECT_BYTES;
 use crate::error::{CommandError, CommandResult, NOT_POSITIVE, SYNTAX};
-use crate::keyspace::{Missing, Update};
+use crate::keyspace::expiring::{out_of_line, update_either};
+use crate::keyspace::{Missing, Space, Update};
 use crate::reply::Reply;
-use crate::value::Set;
 use crate::value::set::Member;
+use crate::value::{LiveMembers, Set};
 
 /// SPOP re-encodes the set if the ratio of popped to remaining members is at least this.
 const REPACK_RATIO: usize = 5;
 
 pub fn sadd(call: &mut Call<'_, '_>) -> CommandResult {
-    let members = call.args.iter_from(2);
-    let first = call.args.at(2);
-    let added = call.space.update(call.args.at(1), Missing::Create, |set| {
-        let set: &mut Update<'_, Set> = set;
-        set.expect(first, members.len());
-        members.filter(|member| set.add(member)).count()
+    let (key, members) = (call.args.at(1), || call.args.iter_from(2));
+    let added = update_either!(Set, call.space, key, Missing::Create, members(), |set| {
+        set.expect(call.args.at(2), members().len());
+        members().filter(|member| set.add(member)).count()
     })?;
     call.reply.count(added.unwrap_or(0));
     Ok(())
 }
 
 pub fn srem(call: &mut Call<'_, '_>) -> CommandResult {
-    let members = call.args.iter_from(2);
-    let removed = call.space.update(call.args.at(1), Missing::Skip, |set| {
-        let set: &mut Update<'_, Set> = set;
-        members.filter(|member| set.remove(member)).count()
+    let (key, members) = (call.args.at(1), || call.args.iter_from(2));
+    let removed = update_either!(Set, call.space, key, Missing::Skip, members(), |set| {
+        members().filter(|member| set.remove(member)).count()
     })?;
     call.reply.count(removed.unwrap_or(0));
     Ok(())
 }
 
 pub fn scard(call: &mut Call<'_, '_>) -> CommandResult {
-    let len = call.space.set(call.args.at(1))?.map_or(0, Set::len);
+    let len = call.space.set(call.args.at(1))?.map_or(0, LiveMembers::len);
     call.reply.count(len);
     Ok(())
 }
@@ -60,7 +58,7 @@ pub fn smismember(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn smembers(call: &mut Call<'_, '_>) -> CommandResult {
     let set = call.space.set(call.args.at(1))?;
-    let len = set.map_or(0, Set::len);
+    let len = set.map_or(0, LiveMembers::len);
     call.bound.admit(len)?;
     call.reply.set(len);
     set.iter().flat_map(|set| set.iter()).for_each(|member| call.reply.bulk(&member));
@@ -75,14 +73,21 @@ pub fn smove(call: &mut Call<'_, '_>) -> CommandResult {
         call.reply.flag(false);
         return Ok(());
     };
-    let found = source.contains(member);
+    let (found, deadline_ms) = (source.contains(member), source.deadline_ms(member));
     // The target's type is checked before anything changes.
-    call.space.set(to)?;
+    let replaced_ms = call.space.set(to)?.and_then(|set| set.deadline_ms(member));
     if found && from != to {
-        let remove = |set: &mut Update<'_, Set>| set.remove(member);
-        call.space.update(from, Missing::Skip, remove)?;
-        let add = |set: &mut Update<'_, Set>| set.add(member);
-        call.space.update(to, Missing::Create, add)?;
+        if deadline_ms.is_some() {
+            call.space.check_member_deadlines(to)?;
+        }
+        update_either!(Set, call.space, from, Missing::Skip, [], |set| set.remove(member))?;
+        update_either!(Set, call.space, to, Missing::Create, [member], |set| set.add(member))?;
+        // The member takes its deadline along, or its lack of one.
+        match deadline_ms {
+            Some(at_ms) => _ = call.space.expire_parts::<Set>(to, &[member], at_ms),
+            None if replaced_ms.is_some() => _ = call.space.persist_parts::<Set>(to, &[member]),
+            None => {}
+        }
     }
     call.reply.flag(found);
     Ok(())
@@ -106,15 +111,32 @@ fn spop_one(call: &mut Call<'_, '_>) -> CommandResult {
         set.check_room(member.len())?;
         set.remove(&member);
         Ok::<_, CommandError>(Some(member))
-    })?;
-    call.reply.bulk_or_null(popped.transpose()?.flatten().as_deref());
+    });
+    let popped = match popped {
+        Ok(popped) => popped.transpose()?.flatten(),
+        Err(_) => out_of_line(|| pop_unexpired(&mut call.space, call.args.at(1), random))?,
+    };
+    call.reply.bulk_or_null(popped.as_deref());
     Ok(())
+}
+
+fn pop_unexpired(
+    space: &mut Space<'_>,
+    key: &[u8],
+    random: u64,
+) -> Result<Option<Vec<u8>>, CommandError> {
+    let member = space.set(key)?.and_then(|set| set.chooser()(random)).map(|it| it.to_vec());
+    if let Some(member) = &member {
+        space.check_room(key, member.len() + EFFECT_BYTES)?;
+        space.update_expiring::<Set, _>(key, |set| set.remove(member))?;
+    }
+    Ok(member)
 }
 
 fn spop_count(call: &mut Call<'_, '_>) -> CommandResult {
     let key = call.args.at(1);
     let count = positive_count(call.args.at(2))?;
-    let Some(set) = call.space.set(key)? else {
+    let Some(set) = call.space.set(key)?.filter(|set| !set.is_empty()) else {
         call.reply.set(0);
         return Ok(());
     };
@@ -127,12 +149,11 @@ fn spop_count(call: &mut Call<'_, '_>) -> CommandResult {
     }
     // If few members remain, Redis rebuilds the set.
     let repacks = (set.len() - count) * REPACK_RATIO <= count;
-    let chosen =
-        random::distinct(count as i64, set.len(), call.rng, set.iter(), |it| set.random(it));
+    let chosen = random::distinct(count as i64, set.len(), call.rng, set.iter(), set.chooser());
     let popped: Vec<Vec<u8>> = chosen.iter().map(|member| member.to_vec()).collect();
     let logged_bytes = popped.iter().map(|member| member.len() + EFFECT_BYTES).sum();
     call.space.check_room(key, logged_bytes)?;
-    call.space.update(key, Missing::Skip, |set: &mut Update<'_, Set>| {
+    update_either!(Set, call.space, key, Missing::Skip, [], |set| {
         for member in &popped {
             set.remove(member);
         }
@@ -156,7 +177,7 @@ pub fn srandmember(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let Some(count) = args.get(2) else {
         let random = call.rng.next_u64();
-        let member = call.space.set(args.at(1))?.and_then(|set| set.random(random));
+        let member = call.space.set(args.at(1))?.and_then(|set| set.chooser()(random));
         call.reply.bulk_or_null(member.as_deref());
         return Ok(());
     };
@@ -164,13 +185,13 @@ pub fn srandmember(call: &mut Call<'_, '_>) -> CommandResult {
         return Err(SYNTAX);
     }
     let count = parse_count(count)?;
-    let Some(set) = call.space.set(args.at(1))? else {
+    let Some(set) = call.space.set(args.at(1))?.filter(|set| !set.is_empty()) else {
         call.reply.array(0);
         return Ok(());
     };
     call.bound.admit(random::picks(count, set.len()))?;
     let rng = &mut *call.rng;
-    let choose = |bits| set.random(bits);
+    let choose = set.chooser();
     if count < 0 {
         write_members(&mut call.reply, random::repeated(count, rng, choose)?);
     } else {

@@ -13,8 +13,8 @@ use crate::error::{CommandError, CommandResult, SYNTAX};
 use crate::hash::Hasher64;
 use crate::keyspace::{Space, Value, ValueRef};
 use crate::limits::LOOKUPS_PER_ELEMENT;
-use crate::value::Set;
 use crate::value::set::Member;
+use crate::value::{LiveMembers, Set, ZSet};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -90,7 +90,7 @@ fn count_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResul
     let count = match operation {
         Operation::Intersection => {
             let (smallest, others) = split_smallest(&sets);
-            let members = smallest.into_iter().flat_map(Set::iter);
+            let members = smallest.into_iter().flat_map(LiveMembers::iter);
             call.bound.count_matches(work, limit, members.map(|it| is_in_all(&others, &it)))?
         }
         Operation::Union => {
@@ -104,7 +104,7 @@ fn count_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResul
         }
         Operation::Difference => {
             let subtracted = subtracted_from_first(&sets, &call.space.shards.hasher());
-            let members = sets[0].into_iter().flat_map(Set::iter);
+            let members = sets[0].into_iter().flat_map(LiveMembers::iter);
             call.bound.count_matches(work, limit, members.map(|it| !subtracted.contains(it)))?
         }
     };
@@ -145,13 +145,17 @@ fn store_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResul
     Ok(())
 }
 
-fn admit(bound: &mut WorkBound, sets: &[Option<&Set>], operation: Operation) -> CommandResult {
+fn admit(
+    bound: &mut WorkBound,
+    sets: &[Option<LiveMembers<'_>>],
+    operation: Operation,
+) -> CommandResult {
     bound.admit(work_of(sets, operation).max(lookup_work_of(sets, operation)))
 }
 
 /// The members of an operation's result, in the order in which they are first met.
 fn members_of<'s>(
-    sets: &[Option<&'s Set>],
+    sets: &[Option<LiveMembers<'s>>],
     operation: Operation,
     hasher: &Hasher64,
 ) -> Vec<Member<'s>> {
@@ -159,10 +163,11 @@ fn members_of<'s>(
     match operation {
         Operation::Intersection => {
             let (smallest, others) = split_smallest(sets);
-            if let Some(common) = smallest.and_then(|it| it.common_integers(&others)) {
+            let whole = others.iter().map(|it| it.and_then(LiveMembers::whole));
+            if let Some(common) = smallest.and_then(|it| it.whole()?.common_integers(whole)) {
                 return common;
             }
-            smallest.into_iter().flat_map(Set::iter).for_each(|member| {
+            smallest.into_iter().flat_map(LiveMembers::iter).for_each(|member| {
                 members.extend(is_in_all(&others, &member).then_some(member));
             });
         }
@@ -175,7 +180,7 @@ fn members_of<'s>(
         }
         Operation::Difference => {
             let subtracted = subtracted_from_first(sets, hasher);
-            sets[0].into_iter().flat_map(Set::iter).for_each(|member| {
+            sets[0].into_iter().flat_map(LiveMembers::iter).for_each(|member| {
                 members.extend((!subtracted.contains(member)).then_some(member));
             });
         }
@@ -186,14 +191,14 @@ fn members_of<'s>(
 /// The set of a result's members, in the encoding that Redis would give it.
 fn build(
     space: &Space<'_>,
-    sets: &[Option<&Set>],
+    sets: &[Option<LiveMembers<'_>>],
     operation: Operation,
     members: &[Member<'_>],
 ) -> Set {
     let (limits, hasher) = (&space.settings.encoding, space.shards.hasher());
     let mut result = Set::with_room(members.len(), limits, &hasher);
     if operation == Operation::Difference && removes_others(sets) {
-        for member in sets[0].into_iter().flat_map(Set::iter) {
+        for member in sets[0].into_iter().flat_map(LiveMembers::iter) {
             result.add(&member, limits, &hasher);
         }
         for member in sets[1..].iter().flatten().flat_map(|set| set.iter()) {
@@ -207,16 +212,43 @@ fn build(
     result
 }
 
-fn subtracted_from_first<'s>(sets: &[Option<&'s Set>], hasher: &Hasher64) -> Subtracted<'s> {
-    let others = sets[1..].iter().flatten().map(|set| ValueRef::Set(set));
-    Subtracted::new(sets[0].map_or(0, Set::len), others, hasher)
+fn subtracted_from_first<'s>(
+    sets: &[Option<LiveMembers<'s>>],
+    hasher: &Hasher64,
+) -> Subtracted<'s> {
+    let others = sets[1..].iter().flatten().map(|set| Operand::Set(*set));
+    Subtracted::new(sets[0].map_or(0, LiveMembers::len), others, hasher)
+}
+
+/// An input of an operation on sorted sets, or of a difference.
+#[derive(Clone, Copy)]
+pub(super) enum Operand<'s> {
+    Set(LiveMembers<'s>),
+    ZSet(&'s ZSet),
+}
+
+impl<'s> Operand<'s> {
+    /// Borrows the value of a key that was read before. `None` if it is absent, or of another type.
+    pub(super) fn of(space: &'s Space<'_>, key: &[u8]) -> Option<Operand<'s>> {
+        match space.value_of(key)? {
+            ValueRef::ZSet(zset) => Some(Operand::ZSet(zset)),
+            other => other.members(space.now_ms()).map(Operand::Set),
+        }
+    }
+
+    pub(super) fn len(self) -> usize {
+        match self {
+            Operand::Set(set) => set.len(),
+            Operand::ZSet(zset) => zset.len(),
+        }
+    }
 }
 
 /// The sets and sorted sets that a difference subtracts. Those that are much smaller than the first
 /// input are merged, so that a difference costs no more than a few times the size of its inputs.
 pub(super) struct Subtracted<'s> {
     merged: HashSet<Member<'s>, RandomState>,
-    large: Vec<ValueRef<'s>>,
+    large: Vec<Operand<'s>>,
 }
 
 impl<'s> Subtracted<'s> {
@@ -225,34 +257,32 @@ impl<'s> Subtracted<'s> {
 
     pub(super) fn new(
         first_len: usize,
-        values: impl Iterator<Item = ValueRef<'s>>,
+        values: impl Iterator<Item = Operand<'s>>,
         hasher: &Hasher64,
     ) -> Self {
         let (mut merged, mut large) = (HashSet::with_hasher(hasher.for_map()), Vec::new());
         for value in values {
             match value {
-                _ if value.elements() * Self::LOOKUPS_PER_MERGE >= first_len => large.push(value),
-                ValueRef::Set(set) => merged.extend(set.iter()),
-                ValueRef::ZSet(zset) => merged.extend(zset.iter().map(|it| Member::Bytes(it.0))),
-                _ => {}
+                _ if value.len() * Self::LOOKUPS_PER_MERGE >= first_len => large.push(value),
+                Operand::Set(set) => merged.extend(set.iter()),
+                Operand::ZSet(zset) => merged.extend(zset.iter().map(|it| Member::Bytes(it.0))),
             }
         }
         Subtracted { merged, large }
     }
 
     pub(super) fn contains(&self, member: Member<'s>) -> bool {
-        let has_member = |value: &ValueRef<'_>| match value {
-            ValueRef::Set(set) => set.contains(&member),
-            ValueRef::ZSet(zset) => zset.score(&member).is_some(),
-            _ => false,
+        let has_member = |value: &Operand<'_>| match value {
+            Operand::Set(set) => set.contains(&member),
+            Operand::ZSet(zset) => zset.score(&member).is_some(),
         };
         self.merged.contains(&member) || self.large.iter().any(has_member)
     }
 }
 
 /// The number of members that an operation visits.
-fn work_of(sets: &[Option<&Set>], operation: Operation) -> usize {
-    let mut lens = sets.iter().map(|set| set.map_or(0, Set::len));
+fn work_of(sets: &[Option<LiveMembers<'_>>], operation: Operation) -> usize {
+    let mut lens = sets.iter().map(|set| set.map_or(0, LiveMembers::len));
     match operation {
         Operation::Intersection => lens.min().unwrap_or(0),
         Operation::Union => lens.sum(),
@@ -261,28 +291,30 @@ fn work_of(sets: &[Option<&Set>], operation: Operation) -> usize {
 }
 
 /// The work of seeking each of those members in many sets.
-fn lookup_work_of(sets: &[Option<&Set>], operation: Operation) -> usize {
+fn lookup_work_of(sets: &[Option<LiveMembers<'_>>], operation: Operation) -> usize {
     let each = if operation == Operation::Union { 0 } else { sets.len() / LOOKUPS_PER_ELEMENT };
     each * work_of(sets, operation)
 }
 
 /// Whether to compute a difference by removing the other sets' members from a copy of the first,
 /// rather than by lookups. Uses Redis's cost estimate, since the choice affects the encoding.
-fn removes_others(sets: &[Option<&Set>]) -> bool {
+fn removes_others(sets: &[Option<LiveMembers<'_>>]) -> bool {
     let present: Vec<usize> = sets.iter().flatten().map(|set| set.len()).collect();
     let Some(first) = sets[0] else { return false };
-    let with_itself = sets[1..].iter().flatten().any(|set| std::ptr::eq(*set, first));
+    let with_itself = sets[1..].iter().flatten().any(|set| set.is_same(first));
     !with_itself && first.len() * present.len() / 2 > present.iter().sum()
 }
 
 /// Returns the smallest set, and the others in order of size. A missing set is empty.
-fn split_smallest<'s>(sets: &[Option<&'s Set>]) -> (Option<&'s Set>, Vec<Option<&'s Set>>) {
+fn split_smallest<'s>(
+    sets: &[Option<LiveMembers<'s>>],
+) -> (Option<LiveMembers<'s>>, Vec<Option<LiveMembers<'s>>>) {
     let mut sets = sets.to_vec();
-    sets.sort_by_key(|set| set.map_or(0, Set::len));
+    sets.sort_by_key(|set| set.map_or(0, LiveMembers::len));
     (sets.remove(0), sets)
 }
 
-fn is_in_all(sets: &[Option<&Set>], member: &[u8]) -> bool {
+fn is_in_all(sets: &[Option<LiveMembers<'_>>], member: &[u8]) -> bool {
     sets.iter().all(|set| set.is_some_and(|set| set.contains(member)))
 }
 
@@ -296,11 +328,8 @@ fn borrow_sets<'s>(
     space: &'s Space<'_>,
     keys: &[&[u8]],
     operation: Operation,
-) -> Vec<Option<&'s Set>> {
-    let find = |key: &&[u8]| match space.value_of(key)? {
-        ValueRef::Set(set) => Some(set),
-        _ => None,
-    };
+) -> Vec<Option<LiveMembers<'s>>> {
+    let find = |key: &&[u8]| space.value_of(key)?.members(space.now_ms());
     let others = keys[1..]
         .iter()
         .map(find)

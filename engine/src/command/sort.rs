@@ -197,6 +197,7 @@ fn load(
     options: &mut Options<'_>,
 ) -> Result<(Elements, Range<usize>), CommandError> {
     let needs_order = options.store.is_some() || call.space.settings.is_in_script;
+    let now_ms = call.space.now_ms();
     // A long reply runs the command twice, and the first run may have made the key cold again.
     call.space.load(call.args.at(1))?;
     let Some(entry) = call.space.read(call.args.at(1)) else {
@@ -213,7 +214,8 @@ fn load(
             call.bound.admit(ranks.len())?;
             in_direction(options, zset.range(ranks).map(|(member, _)| member))
         }
-        ValueRef::Set(set) => {
+        other => {
+            let set = other.members(now_ms).ok_or(WRONG_TYPE)?;
             call.bound.admit(set.len())?;
             if options.unsorted && needs_order {
                 // Stored results and script results must not depend on hash table order.
@@ -223,7 +225,6 @@ fn load(
             }
             return Ok((Elements::of(set.iter()), options.window(set.len())));
         }
-        _ => return Err(WRONG_TYPE),
     };
     let window = match options.unsorted {
         true => 0..elements.lens.len(),

@@ -14,6 +14,7 @@ use crate::replay::apply::apply;
 use crate::reply::{Protocol, Reply};
 use crate::rng::Rng;
 use crate::settings::{EntryLimits, Settings};
+use crate::types::value::expiring;
 
 /// 2026-01-01. Any time far from 0 would do.
 const START_MS: i64 = 1_767_225_600_000;
@@ -275,11 +276,9 @@ fn describe(value: ValueRef<'_>) -> String {
             let pairs = hash.iter().map(|(f, v)| format!("{}={}", text(f), text(v)));
             format!("hash {}", sorted(pairs.collect()))
         }
-        // Such a hash may return from disk as a plain one.
-        ValueRef::ExpiringHash(hash) if hash.earliest().is_none() => {
-            describe(ValueRef::Hash(hash.fields().view()))
-        }
-        ValueRef::ExpiringHash(hash) => crate::image::parts_of(hash).map(describe).collect(),
+        // Such a value may return from disk as a plain one.
+        expiring!() if !value.has_deadlines() => describe(value.plain()),
+        expiring!() => crate::image::parts_of(value).map(describe).collect(),
         ValueRef::Extension(_) => format!("dump {}", text(&crate::rdb::dump(value))),
         other @ (ValueRef::List(_) | ValueRef::ZSet(_) | ValueRef::Stream(_)) => {
             let mut image = Vec::new();

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use super::call::{Call, WorkBound};
 use super::parse::integer;
-use super::set_store::Subtracted;
+use super::set_store::{Operand, Subtracted};
 use super::zset::write_members;
 use super::zset_range::store;
 use crate::error::{CommandError, CommandResult, SYNTAX, WRONG_TYPE};
@@ -161,7 +161,7 @@ fn parse_keys<'a>(
     // Redis checks the keys before the options.
     for key in &keys {
         match call.space.read(key).map(Entry::try_value).transpose()? {
-            None | Some(ValueRef::ZSet(_) | ValueRef::Set(_)) => {}
+            None | Some(ValueRef::ZSet(_) | ValueRef::Set(_) | ValueRef::ExpiringSet(_)) => {}
             Some(_) => return Err(WRONG_TYPE),
         }
     }
@@ -171,21 +171,21 @@ fn parse_keys<'a>(
 /// One of the keys, with its weight.
 #[derive(Clone, Copy)]
 struct Input<'s> {
-    value: Option<ValueRef<'s>>,
+    value: Option<Operand<'s>>,
     weight: f64,
     ignores_scores: bool,
 }
 
 impl<'s> Input<'s> {
     fn len(self) -> usize {
-        self.value.map_or(0, ValueRef::elements)
+        self.value.map_or(0, Operand::len)
     }
 
     /// Infinity with weight 0 is NaN here. As in Redis, that zeroes a sum, and MIN and MAX skip it.
     fn score(self, member: &[u8]) -> Option<f64> {
         let score = match self.value? {
-            ValueRef::ZSet(zset) => zset.score(member)?,
-            ValueRef::Set(set) if set.contains(member) => 1.0,
+            Operand::ZSet(zset) => zset.score(member)?,
+            Operand::Set(set) if set.contains(member) => 1.0,
             _ => return None,
         };
         Some(self.weighted(score))
@@ -198,10 +198,10 @@ impl<'s> Input<'s> {
     fn for_each(self, mut visit: impl FnMut(Member<'s>, f64)) {
         let mut weigh = |member, score: f64| visit(member, not_nan(self.weighted(score)));
         match self.value {
-            Some(ValueRef::ZSet(zset)) => {
+            Some(Operand::ZSet(zset)) => {
                 zset.iter().for_each(|(member, score)| weigh(Member::Bytes(member), score));
             }
-            Some(ValueRef::Set(set)) => set.iter().for_each(|member| weigh(member, 1.0)),
+            Some(Operand::Set(set)) => set.iter().for_each(|member| weigh(member, 1.0)),
             _ => {}
         }
     }
@@ -215,7 +215,7 @@ fn combine<'s>(
     options: &Options<'_>,
 ) -> Result<Scores<'s>, CommandError> {
     let input = |(key, weight): (&&[u8], &f64)| Input {
-        value: space.value_of(key),
+        value: Operand::of(space, key),
         weight: *weight,
         ignores_scores: matches!(options.aggregate, Aggregate::Count),
     };
@@ -284,16 +284,17 @@ pub(crate) fn zintercard(call: &mut Call<'_, '_>) -> CommandResult {
             .ok_or(CommandError::new("ERR LIMIT can't be negative"))?;
         at += 2;
     }
-    let input = |key| Input { value: call.space.value_of(key), weight: 1.0, ignores_scores: true };
+    let input =
+        |key| Input { value: Operand::of(&call.space, key), weight: 1.0, ignores_scores: true };
     let mut inputs: Vec<Input<'_>> = keys.into_iter().map(input).collect();
     inputs.sort_by_key(|input| input.len());
     call.bound.admit(inputs[0].len() * (inputs.len() / LOOKUPS_PER_ELEMENT))?;
     let is_common = |member: &[u8]| inputs[1..].iter().all(|other| other.score(member).is_some());
     let count = match inputs[0].value {
-        Some(ValueRef::ZSet(zset)) => {
+        Some(Operand::ZSet(zset)) => {
             call.bound.count_matches(zset.len(), limit, zset.iter().map(|(it, _)| is_common(it)))?
         }
-        Some(ValueRef::Set(set)) => {
+        Some(Operand::Set(set)) => {
             call.bound.count_matches(set.len(), limit, set.iter().map(|it| is_common(&it)))?
         }
         _ => 0,

@@ -91,6 +91,11 @@ pub enum Change<'a> {
     },
     SetAdd(&'a [u8]),
     SetRemove(&'a [u8]),
+    SetExpire {
+        at_ms: i64,
+        member: &'a [u8],
+    },
+    SetPersist(&'a [u8]),
     SortedSetAdd {
         score: f64,
         member: &'a [u8],
@@ -251,6 +256,10 @@ impl<'a> Decoder<'a> {
             }
             k if is(k, Kind::SetAdd) => Change::SetAdd(r.bytes()?),
             k if is(k, Kind::SetRemove) => Change::SetRemove(r.bytes()?),
+            k if is(k, Kind::SetExpire) => {
+                Change::SetExpire { at_ms: r.i64()?, member: r.bytes()? }
+            }
+            k if is(k, Kind::SetPersist) => Change::SetPersist(r.bytes()?),
             k if is(k, Kind::SortedSetAdd) => {
                 Change::SortedSetAdd { score: r.score()?, member: r.bytes()? }
             }

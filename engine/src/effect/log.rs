@@ -64,6 +64,17 @@ impl EffectLog {
         &self.bytes
     }
 
+    /// A position for [`EffectLog::since`].
+    pub(crate) fn mark(&self) -> usize {
+        self.bytes.buffer.len()
+    }
+
+    /// The effects after a mark. They must have no shared strings.
+    pub(crate) fn since(&self, mark: usize) -> impl Iterator<Item = Effect<'_>> {
+        let tail = self.bytes.buffer.get(mark.max(1)..).unwrap_or_default();
+        Decoder::of_tail(tail).flatten()
+    }
+
     pub fn take(&mut self) -> Spliced {
         self.last_put = None;
         std::mem::take(&mut self.bytes)

@@ -48,6 +48,8 @@ pub enum Kind {
     ListRemove = 26,
     SetAdd = 32,
     SetRemove = 33,
+    SetExpire = 34,
+    SetPersist = 35,
     SortedSetAdd = 40,
     SortedSetRemove = 41,
     Stream = 48,

@@ -4,12 +4,13 @@ use crate::codec::{DecodeError, Reader, put_bytes, put_varint};
 use crate::hash::Hasher64;
 use crate::keyspace::entry::{Value, ValueRef};
 use crate::number::parse_i64;
+use crate::types::value::expiring;
 use crate::types::{self, Extension};
 use crate::value::Text;
 use crate::value::limits::EncodingLimits;
 use crate::value::list::End;
 use crate::value::stream::Element;
-use crate::value::{ExpiringHash, Hash, List, Set, Stream, ZSet};
+use crate::value::{ExpiringHash, ExpiringSet, Hash, List, Set, Stream, ZSet};
 
 pub(crate) const STRING: u8 = 1;
 pub(crate) const LIST: u8 = 2;
@@ -18,8 +19,9 @@ pub(crate) const HASH: u8 = 4;
 pub(crate) const SORTED_SET: u8 = 5;
 pub(crate) const STREAM: u8 = 6;
 pub(crate) const EXPIRING_HASH: u8 = 7;
-/// Checkpoints use 8 to 12 for other records.
+/// Checkpoints use 8 to 12, and 14, for other records.
 pub(crate) const EXTENSION: u8 = 13;
+pub(crate) const EXPIRING_SET: u8 = 15;
 
 /// Maximum sizes of a length prefix and of a decimal integer.
 const LENGTH_BYTES_MAX: usize = 10;
@@ -43,8 +45,8 @@ pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
             return LENGTH_BYTES_MAX
                 + types::image::edits(value).map(|it| text_bytes(&it)).sum::<usize>();
         }
-        ValueRef::ExpiringHash(hash) => {
-            return parts_of(hash).map(|part| bytes_max(part, small_bytes / 2)).sum();
+        expiring!() => {
+            return parts_of(value).map(|part| bytes_max(part, small_bytes / 2)).sum();
         }
         ValueRef::List(list) => {
             (list.plain_bytes(), &|| list.iter().map(|it| text_bytes(&it)).sum())
@@ -62,8 +64,9 @@ pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
     LENGTH_BYTES_MAX + if bound <= small_bytes { bound } else { exact() }
 }
 
-pub(crate) fn parts_of(hash: &ExpiringHash) -> impl Iterator<Item = ValueRef<'_>> {
-    [ValueRef::Hash(hash.fields().view()), ValueRef::ZSet(hash.deadlines())].into_iter()
+/// A value with deadlines as the plain value, and then the deadlines as a sorted set.
+pub(crate) fn parts_of(value: ValueRef<'_>) -> impl Iterator<Item = ValueRef<'_>> {
+    [value.plain()].into_iter().chain(value.deadlines().map(ValueRef::ZSet))
 }
 
 /// Entries share field names in memory, so memory use does not bound the image size.
@@ -87,6 +90,7 @@ pub(crate) fn kind_of(value: ValueRef<'_>) -> u8 {
         ValueRef::ZSet(_) => SORTED_SET,
         ValueRef::Stream(_) => STREAM,
         ValueRef::ExpiringHash(_) => EXPIRING_HASH,
+        ValueRef::ExpiringSet(_) => EXPIRING_SET,
         ValueRef::Extension(_) => EXTENSION,
     }
 }
@@ -101,7 +105,7 @@ pub(crate) fn write_content(value: ValueRef<'_>, out: &mut Vec<u8>) {
         ValueRef::Raw(bytes) => out.extend_from_slice(bytes),
         ValueRef::Stream(stream) => stream.for_each_edit(|edit| edit.put(out)),
         ValueRef::Extension(value) => types::image::write(value, out),
-        ValueRef::ExpiringHash(hash) => parts_of(hash).for_each(|part| write_content(part, out)),
+        expiring!() => parts_of(value).for_each(|part| write_content(part, out)),
         ValueRef::List(list) => {
             put_varint(out, list.len() as u64);
             list.iter().for_each(|element| put_bytes(out, &element));
@@ -178,12 +182,11 @@ pub(crate) fn read_content(
             }
             Value::List(list)
         }
-        SET => {
-            let mut set = Set::new();
-            for _ in 0..count {
-                set.add(reader.bytes()?, limits, hasher);
-            }
-            Value::Set(set)
+        SET => Value::Set(read_set(count, &mut reader, limits, hasher)?),
+        EXPIRING_SET => {
+            let mut set = ExpiringSet::new(read_set(count, &mut reader, limits, hasher)?);
+            set.read_deadlines(reader.varint()?, &mut reader, limits, hasher)?;
+            Value::ExpiringSet(Box::new(set))
         }
         HASH => Value::Hash(read_hash(count, &mut reader, limits, hasher)?),
         EXPIRING_HASH => {
@@ -206,6 +209,19 @@ pub(crate) fn read_content(
     } else {
         Err(DecodeError::Malformed { offset: reader.offset() })
     }
+}
+
+fn read_set(
+    count: u64,
+    reader: &mut Reader<'_>,
+    limits: &EncodingLimits,
+    hasher: &Hasher64,
+) -> Result<Set, DecodeError> {
+    let mut set = Set::new();
+    for _ in 0..count {
+        set.add(reader.bytes()?, limits, hasher);
+    }
+    Ok(set)
 }
 
 fn read_hash(

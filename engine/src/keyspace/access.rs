@@ -1,5 +1,6 @@
 //! A key's 24-bit access field for eviction, as in Redis. Under LFU it holds a logarithmic counter
 //! that decays by the minute (OBJECT FREQ), otherwise the last access time (OBJECT IDLETIME).
+//! Under LRM only writes count as accesses.
 //!
 //! ```text
 //! LRU: seconds:u24        LFU: minutes of the last decay:u16 counter:u8
@@ -7,7 +8,7 @@
 //! After a switch between LRU and LFU, the field is unreliable until the key is accessed.
 
 use crate::rng::Rng;
-use crate::settings::Eviction;
+use crate::settings::{Eviction, Policy};
 
 const SECONDS_MASK: u32 = 0x00ff_ffff;
 const MINUTES_MASK: u32 = 0xffff;
@@ -30,7 +31,14 @@ pub enum Usage {
 #[derive(Clone, Copy, Debug)]
 pub struct AccessClock {
     seconds: u32,
-    lfu: Option<Lfu>,
+    mode: Mode,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Mode {
+    Lru,
+    Lrm,
+    Lfu(Lfu),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,11 +50,11 @@ struct Lfu {
 
 impl AccessClock {
     /// Marks keys as [`UNKNOWN`]: the log has neither times nor reads.
-    pub(super) const REPLAY: AccessClock = AccessClock { seconds: UNKNOWN, lfu: None };
+    pub(super) const REPLAY: AccessClock = AccessClock { seconds: UNKNOWN, mode: Mode::Lru };
 
     /// Treats a key without history as created at `since_ms`.
     pub(super) fn or_since(self, access: u32, since_ms: i64) -> u32 {
-        match self.lfu {
+        match self.lfu() {
             _ if access != UNKNOWN => access,
             None => (since_ms / 1000) as u32 & SECONDS_MASK,
             Some(_) => ((since_ms / 60_000) as u32 & MINUTES_MASK) << 8 | COUNTER_NEW,
@@ -56,22 +64,33 @@ impl AccessClock {
     #[inline]
     pub fn new(now_ms: i64, eviction: &Eviction) -> AccessClock {
         let seconds = now_ms / 1000;
-        let lfu = if eviction.policy.is_lfu() {
-            Some(Lfu {
+        let mode = match eviction.policy {
+            Policy::AllkeysLrm | Policy::VolatileLrm => Mode::Lrm,
+            Policy::AllkeysLfu | Policy::VolatileLfu => Mode::Lfu(Lfu {
                 minutes: (seconds / 60) as u32 & MINUTES_MASK,
                 log_factor: eviction.lfu_log_factor,
                 decay_minutes: eviction.lfu_decay_minutes,
-            })
-        } else {
-            None
+            }),
+            _ => Mode::Lru,
         };
-        AccessClock { seconds: seconds as u32 & SECONDS_MASK, lfu }
+        AccessClock { seconds: seconds as u32 & SECONDS_MASK, mode }
+    }
+
+    #[inline]
+    fn lfu(self) -> Option<Lfu> {
+        if let Mode::Lfu(lfu) = self.mode { Some(lfu) } else { None }
+    }
+
+    /// Whether a read leaves the access field as it is.
+    #[inline]
+    pub(super) fn ignores_reads(self) -> bool {
+        matches!(self.mode, Mode::Lrm)
     }
 
     /// The access field of a new key.
     #[inline]
     pub fn fresh(self) -> u32 {
-        match self.lfu {
+        match self.lfu() {
             None => self.seconds,
             Some(lfu) => lfu.minutes << 8 | COUNTER_NEW,
         }
@@ -79,7 +98,7 @@ impl AccessClock {
 
     /// The access field of a restored key. Ignores a `usage` that does not match the policy.
     pub fn restored(self, usage: Usage) -> u32 {
-        match (self.lfu, usage) {
+        match (self.lfu(), usage) {
             (None, Usage::IdleSeconds(idle_s)) => {
                 // Half the range, so that the oldest key does not wrap around to new in a second.
                 let idle_s = idle_s.min(u64::from(SECONDS_MASK / 2)) as u32;
@@ -93,7 +112,7 @@ impl AccessClock {
     /// The access field after an access. Only LFU draws from `rng`.
     #[inline]
     pub fn used(self, access: u32, rng: &mut Rng) -> u32 {
-        match self.lfu {
+        match self.lfu() {
             None => self.seconds,
             Some(lfu) => lfu.used(access, rng),
         }
@@ -106,7 +125,7 @@ impl AccessClock {
 
     /// The counter as it has decayed by now; `None` under a policy that is not LFU.
     pub fn frequency(self, access: u32) -> Option<u32> {
-        self.lfu.map(|lfu| lfu.decayed(access))
+        self.lfu().map(|lfu| lfu.decayed(access))
     }
 }
 
@@ -137,7 +156,6 @@ impl Lfu {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Policy;
 
     fn lfu_at(minute: i64, log_factor: u32, decay_minutes: u32) -> AccessClock {
         let policy = Policy::AllkeysLfu;

@@ -10,6 +10,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::entry::ValueRef;
 use super::seam::Head;
 use super::shard::Shard;
+use crate::image;
+use crate::types::value::expiring;
 use crate::value::stream::{Edit, Sequence, Stream, pack};
 
 /// A database's digest is the XOR of its keys' digests.
@@ -63,10 +65,7 @@ pub fn digest_of_value(value: ValueRef<'_>) -> Digest {
         ValueRef::ZSet(zset) => zset.iter().for_each(|(member, score)| {
             sum ^= Digest::of(&[b"zset", member, &score.to_bits().to_le_bytes()]);
         }),
-        ValueRef::ExpiringHash(hash) => {
-            sum = digest_of_value(ValueRef::Hash(hash.fields().view()));
-            sum ^= digest_of_value(ValueRef::ZSet(hash.deadlines()));
-        }
+        expiring!() => image::parts_of(value).for_each(|part| sum ^= digest_of_value(part)),
         ValueRef::Stream(stream) => sum = digest_of_stream(stream),
         ValueRef::Extension(value) => {
             sum = Digest::of(&[b"extension", &crate::rdb::module::encode(value)])

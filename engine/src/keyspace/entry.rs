@@ -28,7 +28,7 @@ use crate::table::Noted;
 use crate::types::Extension;
 pub(crate) use crate::types::value::ValueMut;
 pub use crate::types::value::{Value, ValueRef};
-use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
+use crate::value::{ExpiringHash, ExpiringSet, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
 mod layout;
 mod slot;
@@ -165,6 +165,14 @@ impl Entry {
         }
     }
 
+    /// As [`Entry::note_use`], for an access that changes nothing.
+    #[inline(always)]
+    pub(super) fn note_read(&mut self, clock: AccessClock, rng: &mut Rng) {
+        if !clock.ignores_reads() {
+            self.note_use(clock, rng);
+        }
+    }
+
     /// The value, unless it is cold.
     #[inline(always)]
     pub fn resident(&self) -> Option<ValueRef<'_>> {
@@ -184,6 +192,7 @@ impl Entry {
                 Kind::Extension => ValueRef::Extension(&*payload.cast()),
                 Kind::Stream => ValueRef::Stream(&*payload.cast::<Box<Stream>>()),
                 Kind::ExpiringHash => ValueRef::ExpiringHash(&*payload.cast::<Box<ExpiringHash>>()),
+                Kind::ExpiringSet => ValueRef::ExpiringSet(&*payload.cast::<Box<ExpiringSet>>()),
             })
         }
     }
@@ -214,6 +223,9 @@ impl Entry {
                 Kind::Stream => ValueMut::Stream(&mut *payload.cast::<Box<Stream>>()),
                 Kind::ExpiringHash => {
                     ValueMut::ExpiringHash(&mut *payload.cast::<Box<ExpiringHash>>())
+                }
+                Kind::ExpiringSet => {
+                    ValueMut::ExpiringSet(&mut *payload.cast::<Box<ExpiringSet>>())
                 }
             }
         }
@@ -469,6 +481,7 @@ impl Entry {
                 Kind::ExpiringHash => {
                     Value::ExpiringHash(payload.cast::<Box<ExpiringHash>>().read())
                 }
+                Kind::ExpiringSet => Value::ExpiringSet(payload.cast::<Box<ExpiringSet>>().read()),
             }
         }
     }
@@ -531,6 +544,7 @@ unsafe fn write_value(payload: *mut u8, value: Value) {
             Value::ZSet(zset) => payload.cast::<ZSet>().write(zset),
             Value::Stream(stream) => payload.cast::<Box<Stream>>().write(stream),
             Value::ExpiringHash(hash) => payload.cast::<Box<ExpiringHash>>().write(hash),
+            Value::ExpiringSet(set) => payload.cast::<Box<ExpiringSet>>().write(set),
             Value::Extension(value) => payload.cast::<Extension>().write(value),
         }
     }
@@ -549,6 +563,7 @@ impl Relocate for Entry {
                 Kind::ExpiringHash => {
                     (*self.payload().cast::<Box<ExpiringHash>>()).relocate(defrag)
                 }
+                Kind::ExpiringSet => (*self.payload().cast::<Box<ExpiringSet>>()).relocate(defrag),
                 _ => self.representation_mut().relocate(defrag),
             }
         };

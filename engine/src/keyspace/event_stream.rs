@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use faults::Fault;
 
 use super::entry::{Entry, Value, ValueMut, ValueRef};
-use super::notices::Notice;
+use super::notices::{Notice, join_subkeys};
 use super::shard::Shard;
 use crate::classes::Classes;
 use crate::effect::Kind;
@@ -141,18 +141,33 @@ impl Shard {
     /// Records an event for subscribers and for the stream. Call after its change.
     pub(crate) fn record_event(
         &mut self,
-        (class, name): (Classes, &'static str),
+        event: (Classes, &'static str),
         db: u16,
         key: &[u8],
         now_ms: i64,
     ) {
+        self.record_event_of_parts(event, (db, key), &[], now_ms);
+    }
+
+    /// As [`Shard::record_event`], for an event that names these fields or members.
+    pub(crate) fn record_event_of_parts(
+        &mut self,
+        (class, name): (Classes, &'static str),
+        (db, key): (u16, &[u8]),
+        parts: &[&[u8]],
+        now_ms: i64,
+    ) {
         if self.notices.is_on {
+            parts.iter().for_each(|part| self.notices.push(Notice::Subkey, db, part));
             self.notices.push(Notice::Event(class, name), db, key);
         }
         let is_wanted = self.streamed_classes().is_some_and(|classes| classes.has(class))
             && ![PREFIX, TOOL_PREFIX].iter().any(|prefix| key.starts_with(prefix.as_bytes()));
         if let Some(stream) = self.event_stream.take_if(|_| is_wanted) {
-            if self.append_event(&stream, db, [name.as_bytes(), key], now_ms).is_none() {
+            let subkeys = (stream.settings.classes.has_subkeys() && !parts.is_empty())
+                .then(|| join_subkeys(parts));
+            let values = [name.as_bytes(), key].into_iter().chain(subkeys.as_deref());
+            if self.append_event(&stream, db, values, now_ms).is_none() {
                 self.event_counts.lost += 1;
             }
             self.event_stream = Some(stream);
@@ -171,8 +186,17 @@ impl Shard {
         self.record_event(event, db, key, now_ms);
     }
 
-    pub(super) fn record_field_expiry(&mut self, db: u16, key: &[u8], is_empty: bool, now_ms: i64) {
-        self.record_removal((Classes::HASH, "hexpired"), db, key, now_ms);
+    /// The same for fields or members that have expired. `is_empty`: the key has gone with them.
+    pub(super) fn record_part_expiry(
+        &mut self,
+        event: (Classes, &'static str),
+        (db, key): (u16, &[u8]),
+        parts: &[&[u8]],
+        is_empty: bool,
+        now_ms: i64,
+    ) {
+        self.notices.mark_last_as_removal();
+        self.record_event_of_parts(event, (db, key), parts, now_ms);
         if is_empty {
             self.record_event((Classes::GENERIC, "del"), db, key, now_ms);
         }
@@ -226,11 +250,11 @@ impl Shard {
     }
 
     /// `None` if the stream has no id left, or its key had another value before streams were on.
-    fn append_event(
+    fn append_event<'v>(
         &mut self,
         target: &EventStream,
         db: u16,
-        values: [&[u8]; 2],
+        values: impl Iterator<Item = &'v [u8]> + Clone,
         now_ms: i64,
     ) -> Option<()> {
         let key = &*target.key;
@@ -239,7 +263,8 @@ impl Shard {
         if self.table(db).get(hash, key).is_none() {
             self.insert_entry(db, hash, Entry::new(key, Value::Stream(Box::default()), None));
         }
-        let [fields, values] = [[b"event", &b"key"[..]], values].map(|it| pack(it.map(Word::new)));
+        let names = [&b"event"[..], b"key", b"subkeys"].into_iter().take(values.clone().count());
+        let (fields, values) = (pack(names.map(Word::new)), pack(values.map(Word::new)));
         self.edit_events(db, key, |stream| {
             let id = stream.last_id().next()?.max(Id { ms: now_ms.max(0) as u64, seq: 0 });
             let add = Edit::Add { id, fields: Words::new(&fields), values: Words::new(&values) };

@@ -9,7 +9,7 @@ use super::undo_log::Part;
 use crate::limits::{EXTENSION_ELEMENT_BYTES, FREED_AT_ONCE_MAX, FREED_WITH_TABLE_MAX};
 use crate::table::alloc_size;
 use crate::types::Extension;
-use crate::types::value::{collections, strings};
+use crate::types::value::{collections, expiring, strings};
 
 #[derive(Default)]
 pub struct Garbage {
@@ -61,7 +61,7 @@ impl Garbage {
                     self.add_snapshot(snapshot);
                 }
             }
-            strings!() | collections!() | ValueRef::ExpiringHash(_) => self.add_entry(entry),
+            strings!() | collections!() | expiring!() => self.add_entry(entry),
         }
     }
 
@@ -192,6 +192,7 @@ fn elements(value: ValueRef<'_>) -> usize {
         ValueRef::ZSet(zset) => zset.len(),
         ValueRef::Stream(stream) => stream.undrained(),
         ValueRef::ExpiringHash(hash) => hash.element_count(),
+        ValueRef::ExpiringSet(set) => set.element_count(),
         ValueRef::Extension(value) => value.elements(),
     }
 }
@@ -200,7 +201,8 @@ fn elements(value: ValueRef<'_>) -> usize {
 fn undrained(value: &Value) -> usize {
     match value {
         Value::ZSet(zset) => zset.undrained(),
-        Value::ExpiringHash(hash) => hash.fields().len() + hash.deadlines().undrained(),
+        Value::ExpiringHash(hash) => hash.undrained(),
+        Value::ExpiringSet(set) => set.undrained(),
         Value::Integer(_) | Value::Raw(_) | Value::Extension(_) => 0,
         Value::List(_) | Value::Set(_) | Value::Hash(_) | Value::Stream(_) => {
             elements(value.view())
@@ -215,6 +217,7 @@ fn drain(value: &mut Value, max: usize) -> bool {
         Value::ZSet(zset) => zset.drain_slice(max),
         Value::Stream(stream) => stream.drain_slice(max),
         Value::ExpiringHash(hash) => hash.drain_slice(max),
+        Value::ExpiringSet(set) => set.drain_slice(max),
         Value::Extension(value) => value.drain_slice(max),
         // A list's elements share blocks.
         Value::List(list) => list.drain_slice(max.saturating_mul(64)),

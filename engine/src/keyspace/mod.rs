@@ -3,7 +3,7 @@
 //! - [`shards`]: the shards held here; [`shard`]: one of them.
 //! - [`space`]: a command's view, and every read.
 //! - Mutators: [`key`], [`string`], [`hash`], [`set`], [`list`], [`zset`], [`stream`],
-//!   [`expiring_hash`]; [`update`] is how a collection is looked up and changed.
+//!   `expiring`; [`update`] is how a collection is looked up and changed.
 //! - `editor`: access to the values of extension types. `series`: labels and rules of time series.
 //! - [`entry`]: a key and its value in one allocation.
 //! - [`garbage`]: lazy freeing; [`eviction`]: `maxmemory`, using the LRU/LFU data of [`access`].
@@ -24,7 +24,7 @@ pub(crate) mod editor;
 pub mod entry;
 pub mod event_stream;
 pub mod eviction;
-pub mod expiring_hash;
+pub(crate) mod expiring;
 mod expiry;
 pub mod garbage;
 pub mod hash;

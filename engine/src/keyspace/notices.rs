@@ -24,6 +24,8 @@ pub enum Notice {
     Read(Client),
     /// A keyspace notification.
     Event(Classes, &'static str),
+    /// A field or member of the next event. Its name stands in the place of the key.
+    Subkey,
     /// Any key may have changed. Recorded even while notices are off.
     Flushed,
 }
@@ -108,4 +110,17 @@ impl Notices {
             self.push(Notice::Flushed, 0, b"");
         }
     }
+}
+
+/// The names of fields or members as notifications list them: `3:foo,5:hello`.
+pub fn join_subkeys(names: &[&[u8]]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for name in names {
+        out.extend_from_slice(itoa::Buffer::new().format(name.len()).as_bytes());
+        out.push(b':');
+        out.extend_from_slice(name);
+        out.push(b',');
+    }
+    out.pop();
+    out
 }

@@ -2,7 +2,8 @@
 
 use super::{Entry, Shard, Shards, Space, ValueRef};
 use crate::settings::Settings;
-use crate::value::expiring_hash::DEADLINE_MS_MAX;
+use crate::value::expiring::DEADLINE_MS_MAX;
+use crate::value::{Hash, Set};
 
 impl Shard {
     /// All keys with their databases, expired ones too.
@@ -13,7 +14,7 @@ impl Shard {
             .flat_map(|(database, db)| database.table.iter().map(move |entry| (db, entry)))
     }
 
-    /// Moves the expiry times of keys and fields by `shift_ms`, or with `None` removes them. Data
+    /// Moves the expiry times of keys and parts by `shift_ms`, or with `None` removes them. Data
     /// already expired at `now_ms` stays expired.
     pub fn retime(
         mut self: Box<Shard>,
@@ -21,28 +22,27 @@ impl Shard {
         now_ms: i64,
         shift_ms: Option<i64>,
     ) -> Box<Shard> {
-        let (mut keys, mut fields) = (Vec::new(), Vec::new());
+        let (mut keys, mut parts) = (Vec::new(), Vec::new());
         for (db, entry) in self.entries() {
             keys.extend(entry.expires_at_ms().map(|at_ms| (db, entry.key().to_vec(), at_ms)));
-            if let Some(ValueRef::ExpiringHash(hash)) = entry.resident() {
-                let deadlines = hash.deadlines().iter();
-                fields.extend(deadlines.map(|(field, at_ms)| {
-                    (db, entry.key().to_vec(), field.to_vec(), at_ms as i64)
-                }));
-            }
+            let is_set = entry.type_name() == "set";
+            let deadlines = entry.resident().and_then(ValueRef::deadlines);
+            parts.extend(deadlines.iter().flat_map(|it| it.iter()).map(|(name, at_ms)| {
+                (db, entry.key().to_vec(), is_set, name.to_vec(), at_ms as i64)
+            }));
         }
         self.effects.set_muted(true);
         let (shard_index, settings) = (usize::from(self.id()), Settings::default());
         let mut shards = Shards::new(shard_count, self.databases[0].table.hasher().clone());
         shards.put(self);
-        for (db, key, field, at_ms) in fields.into_iter().filter(|field| field.3 > now_ms) {
-            let mut space = Space::for_replay(&mut shards, &settings, db);
-            match shift_ms {
-                Some(ms) => {
-                    _ = space.expire_fields(&key, &[&field], (at_ms + ms).min(DEADLINE_MS_MAX))
-                }
-                None => _ = space.update_expiring(&key, |hash| hash.persist(&field)),
-            }
+        for (db, key, is_set, name, at_ms) in parts.into_iter().filter(|part| part.4 > now_ms) {
+            let (mut space, names) = (Space::for_replay(&mut shards, &settings, db), &[&name[..]]);
+            match (shift_ms.map(|ms| (at_ms + ms).min(DEADLINE_MS_MAX)), is_set) {
+                (Some(at_ms), false) => space.expire_parts::<Hash>(&key, names, at_ms),
+                (Some(at_ms), true) => space.expire_parts::<Set>(&key, names, at_ms),
+                (None, false) => space.persist_parts::<Hash>(&key, names),
+                (None, true) => space.persist_parts::<Set>(&key, names),
+            };
         }
         for (db, key, at_ms) in keys.into_iter().filter(|key| key.2 >= now_ms) {
             let mut space = Space::for_replay(&mut shards, &settings, db);

@@ -13,7 +13,7 @@ use crate::error::{CommandError, WRONG_TYPE};
 use crate::limits::PREFETCHED_KEYS_MAX;
 use crate::settings::Settings;
 pub(crate) use crate::types::value::{StringBytes, StringRef};
-use crate::value::{List, LiveFields, Set, Stream, ZSet};
+use crate::value::{List, LiveFields, LiveMembers, Stream, ZSet};
 
 /// A view of the keyspace for the length of one command.
 pub struct Space<'a> {
@@ -180,7 +180,7 @@ impl<'a> Space<'a> {
             Some(entry) => {
                 stats.hits += 1;
                 if notes_access {
-                    entry.note_use(clock, rng);
+                    entry.note_read(clock, rng);
                 }
                 Some(entry)
             }
@@ -224,12 +224,10 @@ impl<'a> Space<'a> {
         }
     }
 
-    pub fn set(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
-        match self.read(key).map(Entry::try_value).transpose()? {
-            None => Ok(None),
-            Some(ValueRef::Set(set)) => Ok(Some(set)),
-            Some(_) => Err(WRONG_TYPE),
-        }
+    #[inline]
+    pub fn set(&mut self, key: &[u8]) -> Result<Option<LiveMembers<'_>>, CommandError> {
+        let now_ms = self.now_ms;
+        self.read(key).map(|entry| entry.try_value()?.members(now_ms).ok_or(WRONG_TYPE)).transpose()
     }
 
     pub fn hash(&mut self, key: &[u8]) -> Result<Option<LiveFields<'_>>, CommandError> {

@@ -1,16 +1,20 @@
-//! Expiry of parts of values (hash fields, stream idempotency ids). Each database lists their keys.
+//! Expiry of parts of values: hash fields, set members and idempotent ids of streams. Each
+//! database lists their keys.
 //!
 //! Invariant: such a key is listed with a time that is not after its earliest deadline.
 
 use super::entry::{ValueMut, ValueRef};
+use super::expiring::Expirable;
 use super::shard::{Database, Shard};
 use super::update::Collection;
+use crate::classes::Classes;
 use crate::effect::{EffectLog, Kind};
 use crate::limits::{ENTRY_CLOSED_BYTES, TIMERS_PACKED_MAX};
 use crate::types::value::{collections, strings};
+use crate::value::expiring::Expiring;
 use crate::value::limits::EncodingLimits;
 use crate::value::stream::Edit;
-use crate::value::{ExpiringHash, Stream, ZSet};
+use crate::value::{Stream, ZSet};
 
 impl ValueRef<'_> {
     /// The earliest deadline of its parts.
@@ -18,6 +22,7 @@ impl ValueRef<'_> {
         match self {
             ValueRef::Stream(stream) => stream.part_deadline_ms(),
             ValueRef::ExpiringHash(hash) => hash.part_deadline_ms(),
+            ValueRef::ExpiringSet(set) => set.part_deadline_ms(),
             strings!() | collections!() | ValueRef::Extension(_) => None,
         }
     }
@@ -66,14 +71,17 @@ impl Shard {
         let hash = self.table(db).hash(key);
         self.before_change(db, hash, key);
         let Shard { databases, effects, .. } = self;
-        // A hash may have moved to disk since its last deadline was removed.
+        // A value may have moved to disk since its last deadline was removed.
         let entry = databases[usize::from(db)].table.get_mut(hash, key).filter(|it| !it.is_cold());
         let Some(entry) = entry else { return 0 };
         let before = entry.memory_bytes() as isize;
         let slice = Slice { effects, db, key, now_ms, max };
-        let (count, is_watched, is_empty) = match entry.value_mut() {
-            ValueMut::Stream(stream) => (slice.expire_idempotency_ids(stream), false, false),
-            ValueMut::ExpiringHash(hash) => (slice.expire_fields(hash), true, hash.is_empty()),
+        let Expired { count, names, event, is_empty } = match entry.value_mut() {
+            ValueMut::Stream(stream) => {
+                Expired { count: slice.expire_idempotency_ids(stream), ..Expired::default() }
+            }
+            ValueMut::ExpiringHash(hash) => slice.expire_parts(hash),
+            ValueMut::ExpiringSet(set) => slice.expire_parts(set),
             ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::Raw(_) => return 0,
             ValueMut::List(_) | ValueMut::Set(_) | ValueMut::ZSet(_) => return 0,
             ValueMut::Hash(_) | ValueMut::EmbeddedHash | ValueMut::Extension(_) => return 0,
@@ -84,14 +92,15 @@ impl Shard {
         if is_empty && let Some(entry) = self.remove_entry(db, hash, key) {
             self.discard_entry(db, entry);
         }
-        match count {
-            0 => {}
-            _ if is_watched => {
+        match event {
+            _ if count == 0 => {}
+            Some(event) => {
                 self.last_expired_ms = self.last_expired_ms.max(Some(now_ms - 1));
                 self.key_changed(db, hash, key);
-                self.record_field_expiry(db, key, is_empty, now_ms);
+                let names = Vec::from_iter(names.iter().map(Vec::as_slice));
+                self.record_part_expiry(event, (db, key), &names, is_empty, now_ms);
             }
-            _ => self.key_changed_unwatched(db, hash, key),
+            None => self.key_changed_unwatched(db, hash, key),
         }
         count
     }
@@ -106,6 +115,15 @@ struct Slice<'a> {
     max: usize,
 }
 
+#[derive(Default)]
+struct Expired {
+    count: usize,
+    /// The event and the names of the parts, if clients can notice the change.
+    event: Option<(Classes, &'static str)>,
+    names: Vec<Vec<u8>>,
+    is_empty: bool,
+}
+
 impl Slice<'_> {
     fn expire_idempotency_ids(self, stream: &mut Stream) -> usize {
         let deadlines = stream.idempotence().into_iter().flat_map(|marks| marks.deadlines_ms());
@@ -117,21 +135,21 @@ impl Slice<'_> {
         count
     }
 
-    fn expire_fields(self, hash: &mut ExpiringHash) -> usize {
-        let mut count = 0;
-        while count < self.max
+    fn expire_parts<C: Expirable>(self, value: &mut Expiring<C>) -> Expired {
+        let mut names = Vec::new();
+        while names.len() < self.max
             && self.effects.len() < ENTRY_CLOSED_BYTES
-            && let Some((field, _)) = hash.earliest().filter(|(_, at_ms)| *at_ms < self.now_ms)
+            && let Some((name, _)) = value.earliest().filter(|(_, at_ms)| *at_ms < self.now_ms)
         {
-            let field = field.to_vec();
-            hash.delete(&field);
-            let arguments = match count {
-                0 => self.effects.begin(Kind::HashDelete, self.db, self.key),
-                _ => self.effects.begin_same_key(Kind::HashDelete),
+            let name = name.to_vec();
+            value.delete(&name);
+            let arguments = match names.len() {
+                0 => self.effects.begin(C::DELETE, self.db, self.key),
+                _ => self.effects.begin_same_key(C::DELETE),
             };
-            arguments.bytes(&field);
-            count += 1;
+            arguments.bytes(&name);
+            names.push(name);
         }
-        count
+        Expired { count: names.len(), event: Some(C::EXPIRED), names, is_empty: value.is_empty() }
     }
 }

@@ -12,7 +12,7 @@ use crate::codec::Reader;
 use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
 use crate::settings::Settings;
 use crate::types::value::strings;
-use crate::value::{ExpiringHash, Hash, List, Set, ZSet};
+use crate::value::{ExpiringHash, ExpiringSet, Hash, List, Set, ZSet};
 
 impl Shard {
     /// Starts recording. The current log entry must stay open until commit or rollback.
@@ -120,7 +120,7 @@ fn restore(space: &mut Space<'_>, shard_index: usize, key: &[u8], prior: PriorSt
             shard.adjust_entry_bytes(db, delta_bytes);
         }
         PriorState::Parts(parts) => restore_parts(space, key, parts),
-        PriorState::PlainHash => shard.change_hash_type(db, hash, key),
+        PriorState::Plain => shard.toggle_deadlines(db, hash, key),
         PriorState::RenamedFrom(name) => assert!(space.rename(key, &name) == Ok(true)),
         PriorState::Database(database) => {
             let newer = shard.take_database(db);
@@ -155,6 +155,15 @@ fn restore_parts(space: &mut Space<'_>, key: &[u8], parts: Vec<Part>) {
             Part::Member(member, false) => _ = set.remove(&member),
             _ => unreachable!("no part of a set"),
         }),
+        Some(ValueRef::ExpiringSet(_)) => {
+            restore_each::<ExpiringSet>(space, key, parts, |set, part| match part {
+                Part::Member(member, true) => _ = set.add(&member),
+                Part::Member(member, false) => _ = set.remove(&member),
+                Part::Deadline(member, Some(at_ms)) => _ = set.expire(&member, at_ms),
+                Part::Deadline(member, None) => _ = set.persist(&member),
+                _ => unreachable!("no part of a set"),
+            })
+        }
         Some(ValueRef::ZSet(_)) => {
             restore_each::<ZSet>(space, key, parts, |zset, part| match part {
                 Part::Score(member, Some(score)) => zset.put(&member, score),

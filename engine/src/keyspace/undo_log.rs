@@ -12,7 +12,7 @@ use super::seam::System;
 use super::shard::{Database, Shard, ShardStats};
 use super::space::{Space, string_of};
 use crate::limits::{SNAPSHOT_BYTES_USUAL, UNDO_STEPS_SEARCHED_MAX};
-use crate::types::value::{collections, strings};
+use crate::types::value::{collections, expiring, strings};
 
 #[derive(Default)]
 pub(crate) struct UndoLog {
@@ -52,8 +52,8 @@ pub(super) enum PriorState {
         bytes: Box<[u8]>,
     },
     Parts(Vec<Part>),
-    /// A large hash had no deadlines, and was of the plain type.
-    PlainHash,
+    /// A large hash or set had no deadlines, and was of the plain type.
+    Plain,
     RenamedFrom(Box<[u8]>),
     Database(Box<Database>),
     SwappedWith(u16),
@@ -61,7 +61,7 @@ pub(super) enum PriorState {
 }
 
 /// A part of a collection before its change.
-pub(super) enum Part {
+pub(crate) enum Part {
     Field(Box<[u8]>, Option<Box<[u8]>>),
     Deadline(Box<[u8]>, Option<i64>),
     Member(Box<[u8]>, bool),
@@ -103,7 +103,7 @@ impl UndoStep {
             PriorState::Database(database) => size_of::<Database>() + database.memory_bytes(),
             PriorState::Whole(None)
             | PriorState::Expiry(_)
-            | PriorState::PlainHash
+            | PriorState::Plain
             | PriorState::SwappedWith(_)
             | PriorState::System(_) => 0,
         };
@@ -156,6 +156,7 @@ impl UndoLog {
                 ValueRef::Hash(hash) => hash.encoding() == "hashtable",
                 ValueRef::ExpiringHash(hash) => hash.encoding() == "hashtable",
                 ValueRef::Set(set) => set.encoding() == "hashtable",
+                ValueRef::ExpiringSet(set) => set.encoding() == "hashtable",
                 // Saving these whole is cheap: the copy shares its chunks with the original.
                 ValueRef::Stream(_) | ValueRef::Extension(_) => false,
                 strings!() | ValueRef::List(_) | ValueRef::ZSet(_) => true,
@@ -265,9 +266,7 @@ impl Space<'_> {
         };
         let copied = |value: ValueRef<'_>| match value {
             ValueRef::Extension(_) => 0,
-            strings!() | collections!() | ValueRef::Stream(_) | ValueRef::ExpiringHash(_) => {
-                value.elements()
-            }
+            strings!() | collections!() | expiring!() | ValueRef::Stream(_) => value.elements(),
         };
         keys.filter(copies).filter_map(|key| self.value_of(key)).map(copied).sum()
     }

@@ -23,7 +23,7 @@ pub enum Missing {
 pub trait Collection: Sized {
     /// Whether WATCH sees every change, or only those that call [`Update::touch`].
     const WATCHED_WHOLE: bool = true;
-    /// Whether an update counts as an access for eviction.
+    /// Whether an update counts as an access for eviction, although a read has preceded it.
     const NOTES_ACCESS: bool = true;
     /// Whether a small value is embedded in its key's allocation.
     const MAY_BE_EMBEDDED: bool = false;
@@ -160,7 +160,7 @@ impl Space<'_> {
             }
         };
         let Some(found) = found else { return Ok(None) };
-        if existed && V::NOTES_ACCESS {
+        if existed && (V::NOTES_ACCESS || clock.ignores_reads()) {
             found.note_use(clock, &mut shard.rng);
         }
         let mut copy = if V::MAY_BE_EMBEDDED { found.copy_embedded_hash() } else { None };

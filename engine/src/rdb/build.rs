@@ -5,8 +5,9 @@ use super::walk::{Item, walk};
 use super::{Encoding, Result, require};
 use crate::hash::Hasher64;
 use crate::keyspace::Value;
+use crate::keyspace::expiring::Expirable;
 use crate::number::parse_i64;
-use crate::value::expiring_hash::ExpiringHash;
+use crate::value::expiring::Expiring;
 use crate::value::limits::EncodingLimits;
 use crate::value::list::End;
 use crate::value::stream::Edit;
@@ -25,22 +26,31 @@ pub fn build(
     }
     let (mut value, mut deadlines) = (None, Vec::new());
     walk(input, encoding, &mut |item| {
-        if let Item::Field { name, deadline_ms: Some(at_ms), .. } = item {
+        if let Some((name, at_ms)) = item.deadline() {
             deadlines.push((name.to_vec(), at_ms));
         }
         let added = add(value.get_or_insert_with(|| begin(item)), item, limits, hasher);
         require(added, "element: repeated or out of order")
     })?;
-    Ok(match value {
-        Some(Value::Hash(fields)) if !deadlines.is_empty() => {
-            let mut hash = Box::new(ExpiringHash::new(fields));
-            for (name, at_ms) in deadlines {
-                require(hash.set_deadline(&name, at_ms, limits, hasher), "deadline of a field")?;
-            }
-            Some(Value::ExpiringHash(hash))
-        }
-        value => value,
-    })
+    match value {
+        _ if deadlines.is_empty() => Ok(value),
+        Some(Value::Hash(fields)) => with_deadlines(fields, deadlines, limits, hasher).map(Some),
+        Some(Value::Set(members)) => with_deadlines(members, deadlines, limits, hasher).map(Some),
+        value => Ok(value),
+    }
+}
+
+fn with_deadlines<C: Expirable>(
+    plain: C,
+    deadlines: Vec<(Vec<u8>, i64)>,
+    limits: &EncodingLimits,
+    hasher: &Hasher64,
+) -> Result<Value> {
+    let mut value = Expiring::new(plain);
+    for (name, at_ms) in deadlines {
+        require(value.set_deadline(&name, at_ms, limits, hasher), "deadline of a field or member")?;
+    }
+    Ok(C::wrap(value))
 }
 
 fn begin(first: Item<'_>) -> Value {
@@ -49,7 +59,7 @@ fn begin(first: Item<'_>) -> Value {
             parse_i64(text).map_or_else(|| Value::Raw(text.into()), Value::Integer)
         }
         Item::ListElement(_) => Value::List(List::new()),
-        Item::SetMember(_) => Value::Set(Set::new()),
+        Item::SetMember(..) => Value::Set(Set::new()),
         Item::Scored(..) => Value::ZSet(ZSet::new()),
         Item::Field { .. } => Value::Hash(Hash::new()),
         Item::Stream(_) => Value::Stream(Box::default()),
@@ -65,7 +75,7 @@ fn add(value: &mut Value, item: Item<'_>, limits: &EncodingLimits, hasher: &Hash
             list.push(End::Tail, element, limits);
             true
         }
-        (Value::Set(set), Item::SetMember(member)) => set.add(member, limits, hasher),
+        (Value::Set(set), Item::SetMember(member, _)) => set.add(member, limits, hasher),
         (Value::ZSet(zset), Item::Scored(member, score)) => {
             let len = zset.len();
             zset.set(member, score, limits, hasher);

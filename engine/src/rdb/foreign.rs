@@ -12,7 +12,6 @@ const MODULE_METADATA: u8 = 243;
 
 /// Skips and describes a value that Quoring cannot hold. Reads nothing of any other.
 pub fn skip_value(input: &mut Input<'_>, encoding: Encoding) -> Result<Option<&'static str>> {
-    const EXPIRING_SET: &str = "a set with expiring members";
     let string = |input: &mut Input<'_>| input.skip_string().map(drop);
     let numbered_string = |input: &mut Input<'_>| input.length().and_then(|_| string(input));
     let (skipped, description) = match encoding.kind {
@@ -24,10 +23,6 @@ pub fn skip_value(input: &mut Input<'_>, encoding: Encoding) -> Result<Option<&'
         }
         kind::ARRAY if encoding.is_since(REDIS_8_8) => (skip_array(input), "an array"),
         _ if !encoding.is_since(REDIS_8_12) => return Ok(None),
-        kind::SET_PAIRS => (input.take(8).and_then(|_| string(input)), EXPIRING_SET),
-        kind::SET_DELAYS => {
-            (input.take(8).and_then(|_| read_counted(input, numbered_string)), EXPIRING_SET)
-        }
         kind::RATE_LIMITER => (input.length().map(drop), "a rate limiter"),
         kind::BITMAP if input.clone().length()? > STRING_BYTES_MAX as u64 => {
             (numbered_string(input), "a bitmap of more than 512 MiB")

@@ -37,6 +37,7 @@ const REDIS_8_8: u16 = 14;
 const REDIS_8_10: u16 = 15;
 /// Its previews wrote 16, and the release writes 17.
 const REDIS_8_12: u16 = 16;
+const REDIS_8_12_RELEASE: u16 = 17;
 pub(crate) const VALKEY_9: u16 = 80;
 
 /// How far beyond the known versions input is read. A changed layout always gets a new type byte.
@@ -98,8 +99,12 @@ impl Encoding {
         self.kind == kind::STRING
     }
 
-    pub fn has_field_deadlines(self) -> bool {
-        (kind::HASH_DEADLINES..=kind::HASH_TRIPLES_2).contains(&self.kind)
+    /// Whether fields or members may have deadlines.
+    pub fn has_part_deadlines(self) -> bool {
+        matches!(
+            self.kind,
+            kind::HASH_DEADLINES..=kind::HASH_TRIPLES_2 | kind::SET_PAIRS | kind::SET_DELAYS
+        )
     }
 
     pub fn is_bitmap(self) -> bool {

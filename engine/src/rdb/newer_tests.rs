@@ -125,12 +125,27 @@ fn bitmap_lengths_keep_to_the_limits() {
 }
 
 #[test]
+fn sets_of_both_forms_keep_the_deadlines_of_their_members() {
+    let at_ms = 4_000_000_000_000_i64.to_le_bytes();
+    // A listpack of `a`, 0, `b` and the time, and a table with the delays 0 and 1.
+    let pairs = [b"\x19\0\0\0\x04\0\x81a\x02\0\x01\x81b\x02\xf4", &at_ms[..], b"\x09\xff"];
+    let (packed, table) = (string(&pairs.concat()), b"\x02\x00\x01a\x01\x01b".to_vec());
+    for (kind, content) in [(kind::SET_PAIRS, packed), (kind::SET_DELAYS, table.clone())] {
+        let (mut fixture, value) = (Fixture::new(1), [&at_ms[..], &content].concat());
+        assert_eq!(restore(&mut fixture, kind, &value), "+OK");
+        fixture.check_flat(&[("SPEXPIRETIME k MEMBERS 2 a b", ":-1 :4000000000000")]);
+        let expected = [&[kind::SET_DELAYS][..], &at_ms, &table, &[17, 0]].concat();
+        let dumped = fixture.run_words(&[b"DUMP", b"k"]);
+        assert!(dumped.windows(expected.len()).any(|it| it == expected));
+        damage(kind, &value, &mut Rng::new(1));
+    }
+}
+
+#[test]
 fn foreign_values_and_attributes_are_skipped_whole() {
     for (version, bytes) in [
         (14, &b"\x1c\x01k\x02\x01\x05\x00\x03\x01a\x05\x0112345678"[..]),
         (17, b"\x21\x01k\x80\x20\0\0\x01\x01x"),
-        (17, b"\x22\x01k12345678\x01x"),
-        (17, b"\x23\x01k12345678\x02\x00\x01a\x01\x01b"),
         (17, b"\xfc12345678\xf1\xf3\x01name\x02\x07\x05\x01s\x00\x24\x01k\x09"),
         (81, b"\x17\x01k\x01\x01p\x02\x01a\x01b\x01c\x01d"),
     ] {

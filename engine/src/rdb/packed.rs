@@ -197,7 +197,7 @@ pub(crate) fn is_disputed_length(len: usize) -> bool {
 /// A listpack element's back-length, in 7-bit groups. At 2^14-1, 2^21-1 and 2^28-1, servers before
 /// Redis 8.8 and Valkey 9.1 add a needless group. Each server aborts when it reads the other form.
 fn back_length(format: Format, len: usize) -> SmallVec<u8, 8> {
-    let excess = usize::from(format != Format::Redis88);
+    let excess = usize::from(!format.is_since_8_8());
     let last = if len < 0x80 { 0 } else { (len + excess).ilog2() / 7 };
     let group = |at| (len >> (7 * at)) as u8 | if at < last { 0x80 } else { 0 };
     (0..=last).rev().map(group).collect()

@@ -64,7 +64,9 @@ impl PieceLimit {
 
 fn piece_bytes(item: &Item<'_>, value_bytes: usize) -> usize {
     match item {
-        Item::ListElement(bytes) | Item::SetMember(bytes) | Item::Scored(bytes, _) => bytes.len(),
+        Item::ListElement(bytes) | Item::SetMember(bytes, _) | Item::Scored(bytes, _) => {
+            bytes.len()
+        }
         Item::Field { name, value, .. } => name.len() + value.len(),
         Item::Stream(Edit::Add { fields, values, .. }) => {
             fields.iter().chain(values.iter()).map(|word| word.to_vec().len()).sum()

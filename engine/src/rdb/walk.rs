@@ -9,7 +9,7 @@ use super::{
 };
 use crate::number::parse_f64;
 use crate::types::Extension;
-use crate::value::expiring_hash::DEADLINE_MS_MAX;
+use crate::value::expiring::DEADLINE_MS_MAX;
 use crate::value::stream::Edit;
 
 /// The kinds of a list's nodes.
@@ -24,7 +24,8 @@ const EMPTY_BYTES_MAX: u64 = 8;
 pub enum Item<'a> {
     String(&'a [u8]),
     ListElement(&'a [u8]),
-    SetMember(&'a [u8]),
+    /// A member and its deadline.
+    SetMember(&'a [u8], Option<i64>),
     /// The score is not NaN.
     Scored(&'a [u8], f64),
     Field {
@@ -35,6 +36,18 @@ pub enum Item<'a> {
     Stream(Edit<'a>),
     /// A whole value.
     Extension(&'a Extension),
+}
+
+impl<'a> Item<'a> {
+    /// The name and the deadline of a field or member that has one.
+    pub fn deadline(self) -> Option<(&'a [u8], i64)> {
+        match self {
+            Item::Field { name, deadline_ms, .. } | Item::SetMember(name, deadline_ms) => {
+                Some((name, deadline_ms?))
+            }
+            _ => None,
+        }
+    }
 }
 
 pub type Visit<'v> = &'v mut dyn FnMut(Item<'_>) -> Result<()>;
@@ -58,9 +71,13 @@ pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Resu
             PACKED_NODE => read_packed(input, Listpack, list_element, visit),
             _ => Err(RdbError::Malformed("node of a list")),
         }),
-        kind::SET => read_counted(input, |input| visit(Item::SetMember(&input.string()?))),
+        kind::SET => read_counted(input, |input| visit(Item::SetMember(&input.string()?, None))),
         kind::SET_INTSET => read_packed(input, Intset, set_member, visit),
         kind::SET_LISTPACK => read_packed(input, Listpack, set_member, visit),
+        kind::SET_PAIRS => {
+            input.take(8).and_then(|_| read_packed(input, Listpack, timed_member, visit))
+        }
+        kind::SET_DELAYS => timed_set_table(input, visit),
         kind::ZSET | kind::ZSET_TEXT => read_counted(input, |input| {
             visit(Item::Scored(&input.string()?, score(input, encoding)?))
         }),
@@ -126,7 +143,25 @@ fn list_element(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
 }
 
 fn set_member(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
-    visit(Item::SetMember(&packed.text()?))
+    visit(Item::SetMember(&packed.text()?, None))
+}
+
+fn timed_member(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
+    let member = packed.text()?;
+    visit(Item::SetMember(&member, deadline(packed.integer()?, 0)?))
+}
+
+fn timed_set_table(input: &mut Input<'_>, visit: Visit<'_>) -> Result<()> {
+    let earliest_ms = input.signed(8)?;
+    read_counted(input, |input| {
+        let at_ms = after_delay(earliest_ms, input.length()?);
+        visit(Item::SetMember(&input.string()?, deadline(at_ms, -1)?))
+    })
+}
+
+/// The time that a stored delay stands for, or -1 for none.
+fn after_delay(earliest_ms: i64, delay: u64) -> i64 {
+    delay.checked_sub(1).map_or(-1, |ms| earliest_ms.saturating_add_unsigned(ms))
 }
 
 fn scored_member(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
@@ -149,18 +184,14 @@ fn hash_table(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Re
     read_counted(input, |input| {
         let delay = if expires && !time_follows { input.length()? } else { 0 };
         let (name, value) = (&input.string()?, &input.string()?);
-        let at_ms = match delay {
-            _ if time_follows => input.signed(8)?,
-            0 => -1,
-            _ => earliest_ms.saturating_add_unsigned(delay - 1),
-        };
+        let at_ms = if time_follows { input.signed(8)? } else { after_delay(earliest_ms, delay) };
         visit(Item::Field { name, value, deadline_ms: deadline(at_ms, -1)? })
     })
 }
 
 /// Valkey allows expiry times after the year 10889. They are clamped.
 fn deadline(at_ms: i64, sentinel: i64) -> Result<Option<i64>> {
-    require(at_ms >= sentinel, "deadline of a field")?;
+    require(at_ms >= sentinel, "deadline of a field or member")?;
     Ok((at_ms != sentinel).then_some(at_ms.min(DEADLINE_MS_MAX)))
 }
 

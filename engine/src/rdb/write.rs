@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use super::input::{INTEGER_8, LENGTH_32, LENGTH_64};
 use super::packed::{fits, is_disputed_length, listpack};
 use super::stream::SHARED_FIELDS;
-use super::{REDIS_7_0, REDIS_7_2, REDIS_7_4, REDIS_8_8, VALKEY_9, kind, module, seal};
+use super::{
+    REDIS_7_0, REDIS_7_2, REDIS_7_4, REDIS_8_8, REDIS_8_12_RELEASE, VALKEY_9, kind, module, seal,
+};
 use crate::keyspace::ValueRef;
 use crate::number::parse_i64;
-use crate::types::value::{collections, strings};
-use crate::value::LiveFields;
+use crate::types::value::{collections, expiring, strings};
 use crate::value::stream::{Edit, Group, Id, Idempotence, Stream, StreamEntry, UNKNOWN, Word};
+use crate::value::{LiveFields, LiveMembers};
 
 /// The oldest server that reads the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,8 +22,10 @@ pub enum Format {
     /// Hash fields lose their deadlines.
     Redis72,
     Redis74,
-    /// The only format with idempotent ids, and with pending entries that have no owner.
+    /// The first format with idempotent ids, and with pending entries that have no owner.
     Redis88,
+    /// The only format in which members of sets keep their deadlines.
+    Redis812,
     Valkey9,
 }
 
@@ -33,9 +37,24 @@ impl Format {
             ValueRef::Stream(it) if it.idempotence().is_some() || it.groups().any(has_released) => {
                 Format::Redis88
             }
+            ValueRef::ExpiringSet(_) if value.has_deadlines() => Format::Redis812,
             _ if has_disputed_length(value) => Format::Redis88,
             _ if needs_newer_than_7_0(value) => Format::Redis74,
             _ => Format::Redis70,
+        }
+    }
+
+    /// Whether streams have the encoding of Redis 8.8.
+    pub fn is_since_8_8(self) -> bool {
+        matches!(self, Format::Redis88 | Format::Redis812)
+    }
+
+    /// Whether the fields or members of this value keep their deadlines.
+    pub fn keeps_deadlines_of(self, value: ValueRef<'_>) -> bool {
+        match value {
+            _ if !value.has_deadlines() => true,
+            ValueRef::ExpiringSet(_) => self == Format::Redis812,
+            _ => !matches!(self, Format::Redis70 | Format::Redis72),
         }
     }
 
@@ -45,6 +64,7 @@ impl Format {
             Format::Redis72 => REDIS_7_2,
             Format::Redis74 => REDIS_7_4,
             Format::Redis88 => REDIS_8_8,
+            Format::Redis812 => REDIS_8_12_RELEASE,
             Format::Valkey9 => VALKEY_9,
         }
     }
@@ -73,12 +93,17 @@ pub fn has_disputed_length(value: ValueRef<'_>) -> bool {
 
 /// Every server either reads the format of Redis 8.8 correctly, or refuses it.
 fn dump_for_unknown_server(format: Format, value: ValueRef<'_>) -> Vec<u8> {
-    dump_as(if has_disputed_length(value) { Format::Redis88 } else { format }, value)
+    let format = match value {
+        ValueRef::ExpiringSet(_) if value.has_deadlines() => Format::Redis812,
+        _ if has_disputed_length(value) => Format::Redis88,
+        _ => format,
+    };
+    dump_as(format, value)
 }
 
 fn needs_newer_than_7_0(value: ValueRef<'_>) -> bool {
     match value {
-        ValueRef::ExpiringHash(hash) => hash.earliest().is_some(),
+        expiring!() => value.has_deadlines(),
         ValueRef::Stream(stream) => {
             stream.groups().flat_map(Group::consumers).any(|it| it.active_ms != it.seen_ms)
         }
@@ -98,7 +123,7 @@ pub fn dump_as(format: Format, value: ValueRef<'_>) -> Vec<u8> {
 pub(crate) struct Output {
     pub bytes: Vec<u8>,
     pub format: Format,
-    /// Fields that have expired by then are left out.
+    /// Fields and members that have expired by then are left out.
     pub now_ms: i64,
     /// Listpacks have the back-lengths of Redis 8.8, whatever the format.
     pub has_new_listpacks: bool,
@@ -125,9 +150,10 @@ impl Output {
                 self.count(list.len());
                 list.iter().for_each(|element| self.string(&element));
             }
-            ValueRef::Set(set) => {
-                self.count(set.len());
-                set.iter().for_each(|member| self.string(&member));
+            ValueRef::Set(set) => self.set(kind, set.into(), 0),
+            ValueRef::ExpiringSet(set) => {
+                let earliest_ms = set.earliest().map_or(0, |(_, at_ms)| at_ms);
+                self.set(kind, set.live(self.now_ms), earliest_ms);
             }
             ValueRef::ZSet(zset) => {
                 self.count(zset.len());
@@ -158,15 +184,20 @@ impl Output {
         match value {
             ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_) => kind::STRING,
             ValueRef::List(_) => kind::LIST,
-            ValueRef::Set(_) => kind::SET,
+            ValueRef::ExpiringSet(_)
+                if value.has_deadlines() && self.format == Format::Redis812 =>
+            {
+                kind::SET_DELAYS
+            }
+            ValueRef::Set(_) | ValueRef::ExpiringSet(_) => kind::SET,
             ValueRef::ZSet(_) => kind::ZSET,
             ValueRef::ExpiringHash(hash) if hash.earliest().is_some() => match self.format {
                 Format::Redis70 | Format::Redis72 => kind::HASH,
-                Format::Redis74 | Format::Redis88 => kind::HASH_DELAYS,
+                Format::Redis74 | Format::Redis88 | Format::Redis812 => kind::HASH_DELAYS,
                 Format::Valkey9 => kind::HASH_DEADLINES,
             },
             ValueRef::Hash(_) | ValueRef::ExpiringHash(_) => kind::HASH,
-            ValueRef::Stream(_) if self.format == Format::Redis88 => kind::STREAM_5,
+            ValueRef::Stream(_) if self.format.is_since_8_8() => kind::STREAM_5,
             ValueRef::Stream(_) if self.format == Format::Redis70 => kind::STREAM_2,
             ValueRef::Stream(_) => kind::STREAM_3,
             ValueRef::Extension(_) => kind::MODULE,
@@ -180,8 +211,7 @@ impl Output {
         self.count(fields.len());
         for (name, value) in fields.iter() {
             if kind == kind::HASH_DELAYS {
-                let delay_ms = fields.deadline_ms(name).map(|at_ms| at_ms.abs_diff(earliest_ms));
-                self.length(delay_ms.map_or(0, |ms| ms + 1));
+                self.delay(earliest_ms, fields.deadline_ms(name));
             }
             self.string(name);
             self.string(value);
@@ -189,6 +219,23 @@ impl Output {
                 self.time(fields.deadline_ms(name).unwrap_or(-1));
             }
         }
+    }
+
+    fn set(&mut self, kind: u8, members: LiveMembers<'_>, earliest_ms: i64) {
+        if kind == kind::SET_DELAYS {
+            self.time(earliest_ms);
+        }
+        self.count(members.len());
+        for member in members.iter() {
+            if kind == kind::SET_DELAYS {
+                self.delay(earliest_ms, members.deadline_ms(&member));
+            }
+            self.string(&member);
+        }
+    }
+
+    fn delay(&mut self, earliest_ms: i64, at_ms: Option<i64>) {
+        self.length(at_ms.map_or(0, |at_ms| at_ms.abs_diff(earliest_ms) + 1));
     }
 
     fn idempotence(&mut self, stream: &Stream, idempotence: &Idempotence) {
@@ -243,7 +290,7 @@ impl Output {
         }
         let mut released: Vec<_> = group.released_from(Id::ZERO).map(|it| it.id).collect();
         // Older formats need an owner for each entry: the consumer with the empty name.
-        let has_list = self.format == Format::Redis88;
+        let has_list = self.format.is_since_8_8();
         let adds_owner = !has_list && !released.is_empty() && group.consumer(b"").is_none();
         self.count(group.consumer_count() + usize::from(adds_owner));
         for consumer in group.consumers() {

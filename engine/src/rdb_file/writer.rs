@@ -11,7 +11,7 @@ use crate::rdb::{CHECKSUM, VALKEY_9};
 use crate::reply::{Protocol, Reply};
 use crate::search::Catalog;
 use crate::system::Records;
-use crate::types::value::{collections, strings};
+use crate::types::value::{collections, expiring, strings};
 
 pub struct FileWriter {
     out: Output,
@@ -29,14 +29,14 @@ pub struct Counts {
     /// Keys skipped because they had expired.
     pub expired: u64,
     /// Keys with parts that the format cannot hold.
-    pub without_field_deadlines: u64,
+    pub without_deadlines: u64,
     pub without_idempotent_ids: u64,
     /// Keys that Redis can load only with a module.
     pub of_modules: u64,
 }
 
 impl FileWriter {
-    /// Keys and fields that have expired at `now_ms` are left out.
+    /// Keys, fields and members that have expired at `now_ms` are left out.
     pub fn new(format: Format, now_ms: i64, contents: Contents) -> FileWriter {
         let header = match format.version() {
             VALKEY_9 => format!("VALKEY{VALKEY_9:03}"),
@@ -65,6 +65,7 @@ impl FileWriter {
         let FileWriter { out, counts, .. } = self;
         if head.expires_at_ms.is_some_and(|at_ms| out.now_ms > at_ms)
             || matches!(value, ValueRef::ExpiringHash(hash) if hash.live(out.now_ms).is_empty())
+            || value.members(out.now_ms).is_some_and(|set| set.is_empty())
         {
             return counts.expired += 1;
         }
@@ -72,17 +73,13 @@ impl FileWriter {
         if self.is_portable {
             out.format = Format::oldest_for(value);
         }
+        counts.without_deadlines += u64::from(!out.format.keeps_deadlines_of(value));
         match value {
-            ValueRef::ExpiringHash(hash)
-                if matches!(out.format, Format::Redis70 | Format::Redis72) =>
-            {
-                counts.without_field_deadlines += u64::from(hash.earliest().is_some());
-            }
-            ValueRef::Stream(stream) if out.format != Format::Redis88 => {
+            ValueRef::Stream(stream) if !out.format.is_since_8_8() => {
                 counts.without_idempotent_ids += u64::from(stream.idempotence().is_some());
             }
             ValueRef::Extension(_) => counts.of_modules += 1,
-            strings!() | collections!() | ValueRef::ExpiringHash(_) | ValueRef::Stream(_) => {}
+            strings!() | collections!() | expiring!() | ValueRef::Stream(_) => {}
         }
         if self.db.replace(head.db) != Some(head.db) {
             out.kind(DATABASE).length(head.db.into());

@@ -16,7 +16,7 @@ use crate::settings::Settings;
 use crate::system::{SYSTEM_SHARD, Section};
 use crate::tier::Blocking;
 use crate::value::stream::Edit;
-use crate::value::{ExpiringHash, Hash, List, Set, Stream, ZSet};
+use crate::value::{ExpiringHash, ExpiringSet, Hash, List, Set, Stream, ZSet};
 
 /// Why a payload could not be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -408,9 +408,10 @@ fn apply_to_key(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Optio
         .then_some(()),
         Change::HashSet { field, value } => {
             upsert(space, key, |hash: &mut Update<'_, Hash>| hash.set(field, value)).or_else(|| {
-                let set =
-                    space.update_expiring(key, |hash| hash.set_keeping_deadline(field, value));
-                set.ok()?.map(drop)
+                update_existing::<ExpiringHash>(space, key, |hash| {
+                    hash.set_keeping_deadline(field, value);
+                    true
+                })
             })
         }
         Change::HashDelete(field) => {
@@ -418,15 +419,19 @@ fn apply_to_key(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Optio
                 .or_else(|| update_existing::<ExpiringHash>(space, key, |hash| hash.delete(field)))
         }
         Change::HashExpire { at_ms, field } => {
-            space.expire_fields(key, &[field], at_ms).then_some(())
+            space.expire_parts::<Hash>(key, &[field], at_ms).then_some(())
         }
-        Change::HashPersist(field) => {
-            update_existing::<ExpiringHash>(space, key, |hash| hash.persist(field))
-        }
-        Change::SetAdd(member) => upsert(space, key, |set: &mut Update<'_, Set>| set.add(member)),
+        Change::HashPersist(field) => space.persist_parts::<Hash>(key, &[field]).then_some(()),
+        Change::SetAdd(member) => upsert(space, key, |set: &mut Update<'_, Set>| set.add(member))
+            .or_else(|| space.update_expiring::<Set, _>(key, |set| _ = set.add(member)).ok()?),
         Change::SetRemove(member) => {
             update_existing(space, key, |set: &mut Update<'_, Set>| set.remove(member))
+                .or_else(|| update_existing::<ExpiringSet>(space, key, |set| set.remove(member)))
         }
+        Change::SetExpire { at_ms, member } => {
+            space.expire_parts::<Set>(key, &[member], at_ms).then_some(())
+        }
+        Change::SetPersist(member) => space.persist_parts::<Set>(key, &[member]).then_some(()),
         Change::SortedSetAdd { score, member } => {
             upsert(space, key, |zset: &mut Update<'_, ZSet>| zset.put(member, score))
         }

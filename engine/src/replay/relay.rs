@@ -130,11 +130,19 @@ impl EffectLog {
                 emit(Kind::HashSet, &|it| _ = it.bytes(field).bytes(value))
             }),
             ValueRef::ExpiringHash(hash) => {
-                for (field, value) in hash.fields().view().iter() {
+                for (field, value) in hash.plain().iter() {
                     emit(Kind::HashSet, &|it| _ = it.bytes(field).bytes(value));
                 }
                 for (field, at_ms) in hash.deadlines().iter() {
                     emit(Kind::HashExpire, &|it| _ = it.i64(at_ms as i64).bytes(field));
+                }
+            }
+            ValueRef::ExpiringSet(set) => {
+                set.plain()
+                    .iter()
+                    .for_each(|member| emit(Kind::SetAdd, &|it| _ = it.bytes(&member)));
+                for (member, at_ms) in set.deadlines().iter() {
+                    emit(Kind::SetExpire, &|it| _ = it.i64(at_ms as i64).bytes(member));
                 }
             }
             ValueRef::Stream(stream) => {

@@ -11,7 +11,7 @@ use crate::keyspace::{Entry, ValueRef};
 use crate::table::{prefetch_lookups, prefetch_slice};
 use crate::tier::Residency;
 use crate::types::json::{TYPE, root};
-use crate::value::expiring_hash::LiveFields;
+use crate::value::expiring::LiveFields;
 
 /// A path that needs more steps is an indexing failure: about 10 ms.
 const PATH_STEPS_MAX: usize = 500_000;

@@ -332,7 +332,7 @@ impl Shard {
     }
 
     /// The keys of an index's documents. `None` unless the index is up to date.
-    pub(super) fn indexed_keys(&self, schema: &Schema) -> Option<impl Iterator<Item = &[u8]>> {
+    pub(crate) fn indexed_keys(&self, schema: &Schema) -> Option<impl Iterator<Item = &[u8]>> {
         let indexes = self.index_used_ms(schema).and(self.indexes.as_ref())?;
         let ActiveIndex { index, backfill, .. } = &indexes.active[indexes.position(schema)?];
         (backfill.is_none() && index.is_finished()).then(|| index.keys())

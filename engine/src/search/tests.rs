@@ -508,3 +508,17 @@ fn merge_that_exceeds_its_budget_writes_nothing_and_can_be_repeated() {
         }
     }
 }
+
+#[test]
+fn dropping_documents_is_bounded_by_each_shard_s_entry_and_not_by_the_arguments() {
+    let mut fixture = Fixture::new(3);
+    fixture.run("FT.CREATE i PREFIX 1 doc: SCHEMA g TAG");
+    (0..300).for_each(|n| drop(fixture.run(&format!("HSET doc:{n:0100} g x"))));
+    fixture.run("HSET other g x");
+    fixture.settings.entry.words_bytes_max = 1_000;
+    fixture.settings.entry.copied_bytes_max = 5_000;
+    assert!(fixture.run("FT.DROP i").contains("too much to change at once"));
+    fixture.check_flat(&[("DBSIZE", ":301")]);
+    fixture.settings.entry.copied_bytes_max = 20_000;
+    fixture.check_flat(&[("FT.DROP i", "+OK"), ("KEYS *", "other")]);
+}

@@ -22,7 +22,7 @@ use crate::limits::{
 use crate::settings::Settings;
 use crate::shared::SharedBytes;
 use crate::types::series::Series;
-use crate::types::value::{collections, strings};
+use crate::types::value::{collections, expiring, strings};
 
 /// Sweeping stops when values take less than this part of a shard's memory.
 const EXHAUSTED_DIVISOR: usize = 50;
@@ -93,15 +93,15 @@ struct Item {
     leaves_memory: bool,
 }
 
-/// Streams and hashes with deadlines have timers, so they stay in memory.
+/// Streams and values with deadlines have timers, so they stay in memory.
 pub fn can_store(value: ValueRef<'_>) -> bool {
     match value {
         // Queries and rules find these without a key, also right after a restart.
         _ if Series::in_value(value).is_some_and(Series::has_labels_or_rules) => false,
         strings!() => value.plain_bytes() <= TIERED_STRING_BYTES_MAX,
         ValueRef::Stream(_) => false,
-        ValueRef::ExpiringHash(hash) if hash.earliest().is_some() => false,
-        collections!() | ValueRef::ExpiringHash(_) | ValueRef::Extension(_) => {
+        _ if value.has_deadlines() => false,
+        collections!() | expiring!() | ValueRef::Extension(_) => {
             value.plain_bytes() <= TIERED_COLLECTION_BYTES_MAX
         }
     }

@@ -28,17 +28,16 @@ const EXPANDED: u8 = 2;
 const TEXT: u8 = 4;
 
 /// The value to write, and the bits that restore its encoding, which clients see in the order of
-/// elements. A hash whose deadlines have all ended is stored as a plain one.
+/// elements. A value whose deadlines have all ended is stored as a plain one.
 pub(super) fn stored_form(value: ValueRef<'_>) -> (ValueRef<'_>, u8) {
+    let value =
+        if let ValueRef::ExpiringSet(set) = value { ValueRef::Set(set.plain()) } else { value };
     let form = match (value, encoding_of(value)) {
         (ValueRef::Embedded(_), _) | (_, "listpack") => TEXT,
         (_, "int" | "intset" | "listpackex") => 0,
         _ => EXPANDED,
     };
-    match value {
-        ValueRef::ExpiringHash(hash) => (ValueRef::Hash(hash.fields().view()), form),
-        _ => (value, form),
-    }
+    (value.plain(), form)
 }
 
 /// The content of a record for an image that comes from another node or from the archive.
@@ -46,6 +45,7 @@ pub(super) fn content_of_copy(image: &[u8]) -> Vec<u8> {
     match image {
         // The last byte is the number of deadlines.
         [image::EXPIRING_HASH, fields @ .., 0] => [&[0, image::HASH], fields].concat(),
+        [image::EXPIRING_SET, members @ .., 0] => [&[0, image::SET], members].concat(),
         [image::HASH, ..] => [&[TEXT], image].concat(),
         _ => [&[0], image].concat(),
     }
@@ -182,7 +182,7 @@ pub(super) fn entry_of(
             }
             Entry::new(key, Value::Set(set), None)
         }
-        ([image::STREAM | image::EXPIRING_HASH, ..], _) => return None,
+        ([image::STREAM | image::EXPIRING_HASH | image::EXPIRING_SET, ..], _) => return None,
         _ => match image::read(&image, &limits, hasher).ok()? {
             Value::Hash(fields) if form == 0 => {
                 Entry::new(key, Value::ExpiringHash(Box::new(ExpiringHash::new(fields))), None)

@@ -12,11 +12,12 @@ use crate::defrag::Defrag;
 use crate::keyspace::{Shard, Shards, ValueRef};
 use crate::{image, rdb};
 
-const BUILT_IN: [Sample; 7] = [
+const BUILT_IN: [Sample; 8] = [
     Sample("string", &["APPEND k #@@", "SETRANGE k # #"]),
     Sample("list", &["RPUSH k #@@ a", "LPOP k", "LSET k 0 #"]),
     Sample("set", &["SADD k #@@ #", "SREM k #"]),
     Sample("hash", &["HSET k # @@ a #", "HDEL k a"]),
+    Sample("set", &["SADDEX k EX 9# MEMBERS 2 #@@ a", "SPERSIST k MEMBERS 1 a", "SREM k a"]),
     Sample("zset", &["ZADD k # #@@", "ZINCRBY k 1 a"]),
     Sample("hash", &["HSETEX k EX 9# FIELDS 2 # @@ a #", "HPERSIST k FIELDS 1 a"]),
     Sample(

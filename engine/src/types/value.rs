@@ -5,7 +5,9 @@ use std::ops::Deref;
 use crate::args::Args;
 use crate::defrag::{Defrag, Relocate};
 use crate::types::Extension;
-use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
+use crate::value::{
+    ExpiringHash, ExpiringSet, Hash, HashRef, List, LiveMembers, Set, Stream, Text, ZSet,
+};
 
 /// An owned value outside an entry.
 pub enum Value {
@@ -18,6 +20,7 @@ pub enum Value {
     ZSet(ZSet),
     Stream(Box<Stream>),
     ExpiringHash(Box<ExpiringHash>),
+    ExpiringSet(Box<ExpiringSet>),
     Extension(Extension),
 }
 
@@ -33,6 +36,7 @@ pub enum ValueRef<'a> {
     ZSet(&'a ZSet),
     Stream(&'a Stream),
     ExpiringHash(&'a ExpiringHash),
+    ExpiringSet(&'a ExpiringSet),
     Extension(&'a Extension),
 }
 
@@ -44,20 +48,27 @@ macro_rules! strings {
     };
 }
 
-/// A pattern for lists, sets, sorted sets and hashes without field TTLs.
+/// A pattern for lists, sorted sets, and sets and hashes without deadlines.
 macro_rules! collections {
     () => {
         ValueRef::List(_) | ValueRef::Set(_) | ValueRef::Hash(_) | ValueRef::ZSet(_)
     };
 }
-pub(crate) use {collections, strings};
 
-impl ValueRef<'_> {
+/// A pattern for hashes and sets whose parts may have deadlines.
+macro_rules! expiring {
+    () => {
+        ValueRef::ExpiringHash(_) | ValueRef::ExpiringSet(_)
+    };
+}
+pub(crate) use {collections, expiring, strings};
+
+impl<'a> ValueRef<'a> {
     /// Whether the value may have a timer, or blocked readers that must notice its removal.
     #[inline(always)]
     pub(crate) fn has_dependents(self) -> bool {
         match self {
-            ValueRef::Stream(_) | ValueRef::ExpiringHash(_) => true,
+            ValueRef::Stream(_) | expiring!() => true,
             ValueRef::Extension(value) => value.is(&crate::types::series::TYPE),
             strings!() | collections!() => false,
         }
@@ -72,7 +83,7 @@ impl ValueRef<'_> {
             | ValueRef::Set(_)
             | ValueRef::ZSet(_)
             | ValueRef::Stream(_)
-            | ValueRef::ExpiringHash(_)
+            | expiring!()
             | ValueRef::Extension(_) => self.memory_bytes(),
         }
     }
@@ -90,6 +101,7 @@ impl ValueRef<'_> {
                 stream.len() + stream.groups().map(|it| it.pending_count()).sum::<usize>()
             }
             ValueRef::ExpiringHash(hash) => hash.element_count(),
+            ValueRef::ExpiringSet(set) => set.element_count(),
             ValueRef::Extension(value) => value.elements(),
         }
     }
@@ -106,7 +118,7 @@ impl ValueRef<'_> {
             strings!()
             | ValueRef::List(_)
             | ValueRef::Stream(_)
-            | ValueRef::ExpiringHash(_)
+            | expiring!()
             | ValueRef::Extension(_) => {}
         }
     }
@@ -123,7 +135,41 @@ impl ValueRef<'_> {
             ValueRef::ZSet(zset) => zset.memory_bytes(),
             ValueRef::Stream(stream) => stream.memory_bytes(),
             ValueRef::ExpiringHash(hash) => hash.memory_bytes(),
+            ValueRef::ExpiringSet(set) => set.memory_bytes(),
             ValueRef::Extension(value) => value.memory_bytes(),
+        }
+    }
+
+    /// The deadlines of a hash's fields or of a set's members, unless it has the plain type.
+    pub fn deadlines(self) -> Option<&'a ZSet> {
+        match self {
+            ValueRef::ExpiringHash(hash) => Some(hash.deadlines()),
+            ValueRef::ExpiringSet(set) => Some(set.deadlines()),
+            strings!() | collections!() | ValueRef::Stream(_) | ValueRef::Extension(_) => None,
+        }
+    }
+
+    /// Whether a field or a member has a deadline.
+    pub fn has_deadlines(self) -> bool {
+        self.deadlines().is_some_and(|it| !it.is_empty())
+    }
+
+    /// The value without the deadlines of its parts.
+    pub fn plain(self) -> ValueRef<'a> {
+        match self {
+            ValueRef::ExpiringHash(hash) => ValueRef::Hash(hash.plain().view()),
+            ValueRef::ExpiringSet(set) => ValueRef::Set(set.plain()),
+            other => other,
+        }
+    }
+
+    /// The unexpired members of a set of either type.
+    #[inline]
+    pub(crate) fn members(self, now_ms: i64) -> Option<LiveMembers<'a>> {
+        match self {
+            ValueRef::Set(set) => Some(set.into()),
+            ValueRef::ExpiringSet(set) => Some(set.live(now_ms)),
+            _ => None,
         }
     }
 
@@ -139,6 +185,7 @@ impl ValueRef<'_> {
             ValueRef::ZSet(zset) => Value::ZSet(zset.clone()),
             ValueRef::Stream(stream) => Value::Stream(Box::new(stream.clone())),
             ValueRef::ExpiringHash(hash) => Value::ExpiringHash(Box::new(hash.clone())),
+            ValueRef::ExpiringSet(set) => Value::ExpiringSet(Box::new(set.clone())),
             ValueRef::Extension(value) => Value::Extension(value.snapshot()),
         }
     }
@@ -155,6 +202,7 @@ impl Value {
             Value::ZSet(zset) => ValueRef::ZSet(zset),
             Value::Stream(stream) => ValueRef::Stream(stream),
             Value::ExpiringHash(hash) => ValueRef::ExpiringHash(hash),
+            Value::ExpiringSet(set) => ValueRef::ExpiringSet(set),
             Value::Extension(value) => ValueRef::Extension(value),
         }
     }
@@ -177,6 +225,7 @@ pub enum ValueMut<'a> {
     ZSet(&'a mut ZSet),
     Stream(&'a mut Stream),
     ExpiringHash(&'a mut ExpiringHash),
+    ExpiringSet(&'a mut ExpiringSet),
     Extension(&'a mut Extension),
 }
 
@@ -191,6 +240,7 @@ impl Value {
             Value::ZSet(zset) => ValueMut::ZSet(zset),
             Value::Stream(stream) => ValueMut::Stream(stream),
             Value::ExpiringHash(hash) => ValueMut::ExpiringHash(hash),
+            Value::ExpiringSet(set) => ValueMut::ExpiringSet(set),
             Value::Extension(value) => ValueMut::Extension(value),
         }
     }
@@ -207,6 +257,7 @@ impl Relocate for ValueMut<'_> {
             ValueMut::ZSet(value) => value.relocate(defrag),
             ValueMut::Stream(value) => value.relocate(defrag),
             ValueMut::ExpiringHash(value) => value.relocate(defrag),
+            ValueMut::ExpiringSet(value) => value.relocate(defrag),
             ValueMut::Extension(value) => value.relocate(defrag),
         }
     }
@@ -256,7 +307,7 @@ pub fn type_name(value: ValueRef<'_>) -> &'static str {
     match value {
         ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_) => "string",
         ValueRef::List(_) => "list",
-        ValueRef::Set(_) => "set",
+        ValueRef::Set(_) | ValueRef::ExpiringSet(_) => "set",
         ValueRef::Hash(_) | ValueRef::ExpiringHash(_) => "hash",
         ValueRef::ZSet(_) => "zset",
         ValueRef::Stream(_) => "stream",
@@ -271,6 +322,7 @@ pub(crate) fn encoding_of(value: ValueRef<'_>) -> &'static str {
         ValueRef::Set(set) => set.encoding(),
         ValueRef::Hash(hash) => hash.encoding(),
         ValueRef::ExpiringHash(hash) => hash.encoding(),
+        ValueRef::ExpiringSet(set) => set.encoding(),
         ValueRef::ZSet(zset) => zset.encoding(),
         ValueRef::Stream(_) => "stream",
         ValueRef::Extension(_) => "raw",

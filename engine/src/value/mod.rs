@@ -5,11 +5,11 @@
 //!
 //! Modules: `limits` thresholds · `thin` owned pointers · `compact` a tagged pointer enum ·
 //! `packed` small arrays of byte strings · `intset` sorted integers · `hash` · `set` · `list` ·
-//! `zset` sorted sets · `expiring_hash` · `stream` · `walk` snapshot iteration
+//! `zset` sorted sets · `expiring` · `stream` · `walk` snapshot iteration
 
 pub mod compact;
 mod element;
-pub mod expiring_hash;
+pub mod expiring;
 pub mod hash;
 pub mod intset;
 pub mod limits;
@@ -22,8 +22,8 @@ pub mod thin;
 pub mod walk;
 pub mod zset;
 
-pub use expiring_hash::ExpiringHash;
-pub(crate) use expiring_hash::LiveFields;
+pub use expiring::{ExpiringHash, ExpiringSet};
+pub(crate) use expiring::{LiveFields, LiveMembers};
 pub use hash::Hash;
 pub(crate) use hash::HashRef;
 pub use list::List;

@@ -209,11 +209,14 @@ impl Set {
     }
 
     /// The members that all sets have, if all consist of a few integers. They need no text then.
-    pub(crate) fn common_integers<'s>(&self, others: &[Option<&Set>]) -> Option<Vec<Member<'s>>> {
+    pub(crate) fn common_integers<'s>(
+        &self,
+        others: impl Iterator<Item = Option<&'s Set>>,
+    ) -> Option<Vec<Member<'s>>> {
         let Form::A(own) = self.repr.get() else { return None };
         let mut common = Vec::from_iter(own.iter());
         for other in others {
-            let Form::A(other) = (*other)?.repr.get() else { return None };
+            let Form::A(other) = other?.repr.get() else { return None };
             common.retain(|number| other.contains(*number));
         }
         Some(common.into_iter().map(Member::integer).collect())

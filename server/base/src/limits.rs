@@ -727,7 +727,9 @@ pub const OUTCOME_LARGE_BYTES_PER_S: u64 = 4 << 20;
 /// A reply of up to this size is logged even in an entry that is already large.
 pub const OUTCOME_BRIEF_BYTES_MAX: usize = 1 << 10;
 
-/// The logged replies that a follower keeps for one client that has not received them.
+/// The logged replies that a follower keeps for one client that has not received them, and so the
+/// logged reply of a write. A follower passes a reply of up to this size to its client only as a
+/// whole, so that a failover can replace it.
 pub const TUNNEL_OUTCOME_BYTES_MAX: usize = 8 << 20;
 
 /// A follower's core passes the outcomes that it has applied to another core in batches of this

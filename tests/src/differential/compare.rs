@@ -36,8 +36,10 @@ pub(crate) fn rule(args: &Words) -> Rule {
         "object" if args.get(1).is_some_and(|arg| lower(arg) == "idletime") => {
             Rule::Time(TOLERANCE_SECONDS)
         }
-        "httl" | "hexpiretime" => Rule::Times(TOLERANCE_SECONDS),
-        "hpttl" | "hpexpiretime" => Rule::Times(TOLERANCE_SECONDS * 1000),
+        "httl" | "hexpiretime" | "sttl" | "sexpiretime" => Rule::Times(TOLERANCE_SECONDS),
+        "hpttl" | "hpexpiretime" | "spttl" | "spexpiretime" => {
+            Rule::Times(TOLERANCE_SECONDS * 1000)
+        }
         "xinfo" | "xpending" => Rule::StreamTimes,
         "sort" | "sort_ro" => sort_rule(args),
         "srandmember" | "hrandfield" | "zrandmember" | "randomkey" | "spop" => Rule::Chance,

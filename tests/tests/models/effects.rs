@@ -21,13 +21,16 @@ const COMMANDS: usize = 1000;
 const WAIT_MS: i64 = 6;
 
 /// The generator has only commands that a peer can answer.
-const NEWER_THAN_PEERS: [&str; 6] = [
+const NEWER_THAN_PEERS: [&str; 9] = [
     "rpush from:list a b c",
     "lmovem from:list to:list left right count 2 bulk",
     "blmovem from:list to:list left left 0",
     "zadd from:zset 1 a 2 b",
     "zmove from:zset to:zset min",
     "zmovemember from:zset to:zset members 1 b",
+    "bzmove to:zset from:zset max 0",
+    "xadd marked:stream 1-1 f v",
+    "xidmprecord marked:stream producer name 1-1",
 ];
 
 #[test]

@@ -63,6 +63,22 @@ fn blmovem_waits_for_its_count_and_holds_up_nobody() {
 }
 
 #[test]
+fn bzmove_waits_for_a_member_and_wakes_the_target_s_readers() {
+    with_placements(|[mover, popper, pusher], from, to| {
+        mover.send(&["BZMOVE", from, to, "MAX", "0", "COUNT", "2"]).unwrap();
+        popper.send(&["BZPOPMIN", to, "0"]).unwrap();
+        pusher.await_reply("INFO clients", "blocked_clients:2\r").unwrap();
+        run_all(pusher, &format!("ZADD {from} 1 a 2 b 3 c"));
+        assert_eq!(mover.read().unwrap().flat(), "c 3 b 2");
+        assert_eq!(popper.read().unwrap().flat(), format!("{to} b 2"));
+        assert_eq!(run_all(pusher, &format!("BZMOVE {from} {from} MIN 0")), "nil");
+        assert_eq!(run_all(pusher, &format!("ZUNION 2 {from} {to}")), "a c");
+        run_all(pusher, &format!("DEL {from} {to}"));
+        assert_eq!(run_all(pusher, &format!("BZMOVE {from} {to} MIN 0.001")), "nil");
+    });
+}
+
+#[test]
 fn moves_of_several_elements_have_one_event_for_each_key() {
     with_cores(&["--notify-keyspace-events", "Elz"], |server| {
         let [mut client, mut subscriber] = [(); 2].map(|()| server.client().unwrap());

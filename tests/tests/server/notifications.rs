@@ -1,5 +1,5 @@
 //! Tests keyspace notifications, CLIENT TRACKING and MONITOR at any core and node. The messages are
-//! those of Redis 8.2.
+//! those of Redis 8.8.
 
 use std::net::SocketAddr;
 
@@ -15,6 +15,7 @@ fn clients<const N: usize>(address: SocketAddr) -> [Client; N] {
 fn listeners_hear_the_same_at_every_core_and_node() {
     everywhere(|address| {
         events_follow_their_commands(address);
+        events_name_their_fields_and_members(address);
         reads_are_invalidated_once(address);
         options_choose_the_keys(address);
         invalidations_are_redirected(address);
@@ -42,6 +43,58 @@ fn events_follow_their_commands(address: SocketAddr) {
         }
     }
     assert_eq!(writer.run("CONFIG SET notify-keyspace-events ").unwrap().flat(), "OK");
+}
+
+fn events_name_their_fields_and_members(address: SocketAddr) {
+    let [subscriber, writer] = &mut clients(address);
+    converse(writer, "CONFIG SET notify-keyspace-events hsS => OK; SELECT 4");
+    converse(subscriber, "PSUBSCRIBE __sub*");
+    for (commands, messages) in [
+        ("HSET k a 1 bb 2 c 3 d 4; HINCRBY k a 1", "hset|1:a,2:bb,1:c,1:d hincrby|1:a"),
+        ("HDEL k none d d; HGETDEL k FIELDS 2 none c", "hdel|1:d hdel|1:c"),
+        ("HEXPIRE k 900 FIELDS 1 bb; HEXPIRE k 900 FIELDS 2 bb a NX", "hexpire|2:bb hexpire|1:a"),
+        ("HSET k bb 3; HGETEX k FIELDS 2 bb a PERSIST", "hset|2:bb hpersist|1:a"),
+        ("HSETEX k FIELDS 2 bb 1 a 1 PX 1", "hset|2:bb,1:a hexpire|2:bb,1:a hexpired|1:a,2:bb"),
+        ("SADD k a b; SADDEX k EX 900 MEMBERS 2 a c", "sadd|1:a,1:c sexpire|1:a,1:c"),
+        ("SPERSIST k MEMBERS 2 b c; SEXPIRE k 0 MEMBERS 1 b", "spersist|1:c srem|1:b"),
+        ("SREM k c; SPEXPIRE k 1 MEMBERS 1 a", "sexpire|1:a sexpired|1:a"),
+    ] {
+        converse(writer, commands);
+        for message in messages.split(' ') {
+            hear(subscriber, &format!("pmessage __sub* __subkeyspace@4__:k {message}"));
+        }
+    }
+    converse(writer, "CONFIG SET notify-keyspace-events hTIV => OK");
+    // At a follower, a subscriber keeps its classes until its next subscription.
+    converse(subscriber, "PSUBSCRIBE __sub*");
+    converse(writer, "HSET key f 1 g 2");
+    for message in [
+        "event@4__:hset 3:key|1:f,1:g",
+        "spaceitem@4__:key\nf hset",
+        "spaceitem@4__:key\ng hset",
+        "spaceevent@4__:hset|key 1:f,1:g",
+    ] {
+        hear(subscriber, &format!("pmessage __sub* __subkey{message}"));
+    }
+    assert_eq!(writer.run("CONFIG SET notify-keyspace-events ").unwrap().flat(), "OK");
+}
+
+#[test]
+fn event_streams_name_fields_only_with_a_class_of_subkeys() {
+    with_cores(&["--shards", "2", "--event-stream-classes", "h"], |server| {
+        let client = &mut server.client().unwrap();
+        converse(client, "HSET k f 1; CONFIG SET event-stream-classes hKT => OK");
+        converse(client, "CONFIG GET event-stream-classes => event-stream-classes hS");
+        converse(client, "HSETEX k PX 1 FIELDS 2 f 1 gg 2");
+        client.await_reply("EXISTS k", "0").unwrap();
+        let streams = client.run("EVENTSTREAMS").unwrap().flat();
+        let ranges = streams.split(' ').map(|it| client.run(&format!("XRANGE {it} - +")).unwrap());
+        let entries = Vec::from_iter(ranges.map(|it| it.flat())).join(" ");
+        let words = entries.split_whitespace().filter(|word| !word.contains('-'));
+        let named =
+            ["hset", "hexpire", "hexpired"].map(|it| format!(" event {it} key k subkeys 1:f,2:gg"));
+        assert_eq!(Vec::from_iter(words).join(" "), format!("event hset key k{}", named.concat()));
+    });
 }
 
 fn reads_are_invalidated_once(address: SocketAddr) {
@@ -179,6 +232,15 @@ fn events_show_only_the_keys_of_the_user_s_patterns() {
         hear(shop, "pmessage __key* __keyevent@0__:set shop:{k}");
         converse(writer, "PUBLISH __key end");
         hear(keyless, "pmessage __key* __key end");
+        let [tenant] = &mut clients(address);
+        converse(tenant, "AUTH shop p => OK; PSUBSCRIBE __sub*");
+        converse(
+            writer,
+            "CONFIG SET notify-keyspace-events hSTIV; HSET {k}h shop:f 1; HSET shop:{k}h f 1",
+        );
+        for _ in 0..4 {
+            assert!(tenant.read().unwrap().flat().contains("shop:{k}h"));
+        }
         assert_eq!(writer.run("CONFIG SET notify-keyspace-events ").unwrap().flat(), "OK");
     });
 }

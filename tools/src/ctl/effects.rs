@@ -127,6 +127,10 @@ impl EffectFormatter {
             Change::ListRemove { index, count } => format!("LREM {key} {count} from {index}"),
             Change::SetAdd(member) => format!("SADD {key} {}", text(member)),
             Change::SetRemove(member) => format!("SREM {key} {}", text(member)),
+            Change::SetExpire { at_ms, member } => {
+                format!("SPEXPIREAT {key} {at_ms} {}", text(member))
+            }
+            Change::SetPersist(member) => format!("SPERSIST {key} {}", text(member)),
             Change::SortedSetAdd { score, member } => {
                 format!("ZADD {key} {score} {}", text(member))
             }
@@ -209,7 +213,10 @@ impl EffectFormatter {
             Ok(Value::Set(set)) => format!("set of {}", set.len()),
             Ok(Value::Hash(hash)) => format!("hash of {}", hash.len()),
             Ok(Value::ExpiringHash(hash)) => {
-                format!("hash of {} with {} deadlines", hash.fields().len(), hash.deadlines().len())
+                format!("hash of {} with {} deadlines", hash.plain().len(), hash.deadlines().len())
+            }
+            Ok(Value::ExpiringSet(set)) => {
+                format!("set of {} with {} deadlines", set.plain().len(), set.deadlines().len())
             }
             Ok(Value::ZSet(zset)) => format!("sorted set of {}", zset.len()),
             Ok(Value::Stream(stream)) => format!("stream of {}", stream.len()),

@@ -46,7 +46,8 @@ pub struct Options {
     file: PathBuf,
     /// The oldest server that is to load it: redis-7.0 or redis-7.2 (also Valkey); redis-7.4,
     /// valkey-9 or valkey-9.1, with the expiry times of hash fields; redis-8.8, with those and the
-    /// idempotent ids of streams [default: redis-7.2, with exit code 1 if that loses any of these]
+    /// idempotent ids of streams; redis-8.12, also with the expiry times of set members
+    /// [default: redis-7.2, with exit code 1 if that loses any of these]
     #[arg(long, value_parser = parse_format)]
     format: Option<Target>,
     /// Rate limit in megabytes per second
@@ -129,16 +130,22 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         writeln!(out, "note: {count} keys need modules of Redis, such as JSON or Bloom")?;
     }
     for (count, loss) in [
-        (counts.without_field_deadlines, "hashes lack the expiry times of their fields"),
+        (
+            counts.without_deadlines,
+            "hashes or sets lack the expiry times of their fields or members",
+        ),
         (counts.without_idempotent_ids, "streams lack their idempotent ids"),
     ] {
         if count > 0 {
             writeln!(out, "warning: {count} {loss}; see --format")?;
         }
     }
-    let is_whole = counts.without_field_deadlines + counts.without_idempotent_ids == 0;
+    let is_whole = counts.without_deadlines + counts.without_idempotent_ids == 0;
     if !is_whole && options.format.is_none() {
         writeln!(out, "--format redis-8.8 keeps them, and --format redis-7.2 accepts the loss")?;
+        if counts.without_deadlines > 0 {
+            writeln!(out, "members of sets keep their expiry times only with --format redis-8.12")?;
+        }
         return Ok(false);
     }
     Ok(true)
@@ -157,12 +164,14 @@ fn parse_format(name: &str) -> Result<Target> {
         "redis-7.2" => Format::Redis72,
         "redis-7.4" => Format::Redis74,
         "redis-8.8" => Format::Redis88,
+        "redis-8.12" => Format::Redis812,
         "valkey-9" | "valkey-9.1" => Format::Valkey9,
         _ => bail!(
-            "the formats are redis-7.0, redis-7.2, redis-7.4, redis-8.8, valkey-9 and valkey-9.1"
+            "the formats are redis-7.0, redis-7.2, redis-7.4, redis-8.8, redis-8.12, valkey-9 and \
+             valkey-9.1"
         ),
     };
-    Ok(Target { format, has_new_listpacks: matches!(name, "redis-8.8" | "valkey-9.1") })
+    Ok(Target { format, has_new_listpacks: format.is_since_8_8() || name == "valkey-9.1" })
 }
 
 /// With spread leaders, a leader change may interrupt a transfer; the file is then restarted.

@@ -83,3 +83,25 @@ fn suppressed_idempotent_xadd_adds_no_entry() {
     target.import(&commands(script), &[], 0, "imported");
     assert_eq!(target.run("XRANGE x - +").flat(), "5-0 f v 6-0 * * 7-0 IDMP *");
 }
+
+#[test]
+fn idempotent_ids_survive_unless_their_entry_is_gone() {
+    let mut target = Target::start();
+    let script = "XADD x IDMP p 1 9000000000000-0 f v; XADD x 9000000000000-1 f v; \
+                  XIDMPRECORD x p 2 9000000000000-1; XADD y IDMP p 1 MAXLEN 0 5-0 f v";
+    target.import(&commands(script), &[], 0, "imported");
+    for (name, id) in [(1, "9000000000000-0"), (2, "9000000000000-1")] {
+        assert_eq!(target.run(&format!("XADD x IDMP p {name} * f v")).flat(), id);
+    }
+}
+
+#[test]
+fn deadlines_of_members_and_options_behind_the_fields_are_replayed() {
+    let mut target = Target::start();
+    let script = "HSETEX h FIELDS 1 f v PXAT 4000000000000; SADDEX s MEMBERS 3 a b c PXAT 5; \
+                  SPEXPIREAT s 4000000000001 MEMBERS 2 a b GT; SMOVE s t b";
+    target.import(&commands(script), &[], 0, "4 commands");
+    assert_eq!(target.run("HPEXPIRETIME h FIELDS 1 f").flat(), "4000000000000");
+    assert_eq!(target.run("SPEXPIRETIME s MEMBERS 2 a c").flat(), "4000000000001 -2");
+    assert_eq!(target.run("SPEXPIRETIME t MEMBERS 1 b").flat(), "4000000000001");
+}

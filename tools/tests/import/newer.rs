@@ -14,8 +14,8 @@ const SUPPORTED: &[u8] = b"\xf2\x05\x02\x01a\x01b\x20\x01h\x05\x01x\x01y\
     \xf1\x21\x01b\x02\x20\x01\0\0\0\0\0\0\0\0\0\0\0\
     \x3a\x30\0\0\x01\0\0\0\0\0\x01\0\x10\0\0\0\x01\0\x07\0";
 
-/// An array, and a set with an expiring member.
-const UNSUPPORTED: &[u8] = b"\x1c\x01r\x01\0\0\0\x01x\x23\x01s12345678\x01\x01\x01m";
+/// An array, and a rate limiter.
+const UNSUPPORTED: &[u8] = b"\x1c\x01r\x01\0\0\0\x01x\x24\x01s\x09";
 
 #[test]
 fn templates_and_bitmaps_are_imported_and_other_types_are_listed() {

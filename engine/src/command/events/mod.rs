@@ -1,14 +1,16 @@
 //! Derives a command's notices: keyspace events, and changes and reads for client tracking.
 //!
 //! Handlers are not involved. An [`Observation`] inspects the keys before and after the command,
-//! and the mutators report which keys changed. `names` maps commands to events.
-//! [`streams`] protects the event streams from commands.
+//! and the mutators report which keys changed. `names` maps commands to events, and `parts`
+//! finds those of fields and members. [`streams`] protects the event streams from commands.
 
 mod names;
+mod parts;
 pub mod streams;
 
 use smallvec::SmallVec;
 
+use self::parts::{ChangedParts, changes_deadlines, names_parts};
 use super::keys::key_positions;
 use super::parse;
 use super::spec::CommandSpec;
@@ -16,7 +18,6 @@ use crate::args::Args;
 use crate::classes::Classes;
 use crate::keyspace::notices::{Client, Notice};
 use crate::keyspace::{Shards, ValueRef};
-use crate::types::value::strings;
 
 #[derive(Clone, Copy)]
 pub struct Observed<'a> {
@@ -46,6 +47,8 @@ struct Key {
     arg_index: usize,
     db: u16,
     before: Option<Shape>,
+    /// The end of its shard's effects and notices before the command.
+    marks: (usize, usize),
 }
 
 /// The part of a value that events depend on.
@@ -53,7 +56,7 @@ struct Key {
 struct Shape {
     type_name: &'static str,
     has_expiry: bool,
-    /// Entries of a stream, or live fields of a hash.
+    /// Entries of a stream.
     len: usize,
     entries_added: u64,
     /// Consumers of the group that the command names.
@@ -74,7 +77,8 @@ impl<'a> Observation<'a> {
                 command.classes = command.classes | streamed | Classes::KEYSPACE;
             }
             let before = command.classes.has_channel().then(|| command.shape(shards, db, at));
-            keys.push(Key { arg_index: at, db, before: before.flatten() });
+            let marks = (shard.effects.mark(), shard.notices.len());
+            keys.push(Key { arg_index: at, db, before: before.flatten(), marks });
         }
         let backlogs =
             streams::backlogs(shards, &command, keys.iter().map(|it: &Key| it.arg_index));
@@ -126,17 +130,44 @@ impl<'a> Observation<'a> {
             }
             let after = command.shape(shards, key.db, key.arg_index);
             let key = Key { before: if is_repeated { after } else { key.before }, ..*key };
-            command.for_each_event(&key, after, |class, name| events.push((key, class, name)));
+            let Some(parts) = self.changed_parts(shards, &key) else {
+                let emit = |class, name| events.push((key, class, name, Vec::new()));
+                command.for_each_event(&key, after, emit);
+                continue;
+            };
+            let of_key = |class, name| (class, name, Vec::new());
+            let new = key.before.is_none().then(|| of_key(Classes::NEW, "new"));
+            let del = after.is_none().then(|| of_key(Classes::GENERIC, "del"));
+            let all = new.into_iter().chain(parts.into_events(command.spec)).chain(del);
+            events.extend(all.map(|(class, name, parts)| (key, class, name, parts)));
         }
         if matches!(command.spec.name, "rename" | "renamenx" | "move") {
-            events.sort_by_key(|(_, class, _)| *class != Classes::NEW);
+            events.sort_by_key(|(_, class, ..)| *class != Classes::NEW);
         }
-        for (key, class, name) in events {
+        for (key, class, name, parts) in events {
             if command.classes.has(class) {
                 let text = command.args.at(key.arg_index);
-                shards.of_key(text).0.record_event((class, name), key.db, text, command.now_ms);
+                let parts = Vec::from_iter(parts.iter().map(Vec::as_slice));
+                let shard = shards.of_key(text).0;
+                shard.record_event_of_parts((class, name), (key.db, text), &parts, command.now_ms);
             }
         }
+    }
+
+    /// The fields or members that the command has changed, if its events depend on them.
+    fn changed_parts(&self, shards: &Shards, key: &Key) -> Option<ChangedParts> {
+        let Observed { spec, args, classes, .. } = self.command;
+        if !(changes_deadlines(spec) || classes.has_subkeys() && names_parts(spec)) {
+            return None;
+        }
+        let name = args.at(key.arg_index);
+        let shard = shards.get(shards.shard_of(name))?;
+        let effects = shard.effects.since(key.marks.0).filter(|it| it.key == name);
+        // SMOVE deletes expired members only in its target.
+        let lapsed = shard.notices.since(key.marks.1).filter(|it| it.0 == Notice::Subkey);
+        let lapsed_count =
+            if spec.name == "smove" && key.arg_index == 1 { 0 } else { lapsed.count() };
+        Some(ChangedParts::of(spec, effects.map(|it| it.change), lapsed_count))
     }
 
     /// Database and hash of the keys that the command changed, sorted, each with an unset flag.
@@ -196,26 +227,10 @@ impl Observed<'_> {
             has_expiry: entry.expires_at_ms().is_some(),
             ..Shape::default()
         };
-        let Some(value) = entry.resident() else { return Some(shape) };
-        Some(match value {
-            ValueRef::Hash(hash) => Shape { len: hash.len(), ..shape },
-            ValueRef::ExpiringHash(hash) => Shape { len: hash.live(now_ms).len(), ..shape },
-            ValueRef::Stream(stream) => {
-                let group = self.group().and_then(|name| stream.group(name));
-                let consumers = group.map_or(0, |group| group.consumer_count());
-                Shape {
-                    len: stream.len(),
-                    entries_added: stream.entries_added(),
-                    consumers,
-                    ..shape
-                }
-            }
-            strings!()
-            | ValueRef::List(_)
-            | ValueRef::Set(_)
-            | ValueRef::ZSet(_)
-            | ValueRef::Extension(_) => shape,
-        })
+        let Some(ValueRef::Stream(stream)) = entry.resident() else { return Some(shape) };
+        let group = self.group().and_then(|name| stream.group(name));
+        let consumers = group.map_or(0, |group| group.consumer_count());
+        Some(Shape { len: stream.len(), entries_added: stream.entries_added(), consumers, ..shape })
     }
 
     /// The group of a command that may create a consumer.

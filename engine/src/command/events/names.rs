@@ -1,4 +1,4 @@
-//! The names of keyspace events, as Redis 8.2 gives them.
+//! The names of keyspace events, as Redis 8.8 gives them.
 //!
 //! A command that is not listed has an event of its own name, in the class of its group.
 
@@ -130,14 +130,9 @@ impl Observed<'_> {
                 1 => either(args.is(3, "left"), "lpop", "rpop"),
                 _ => either(args.is(4, "left"), "lpush", "rpush"),
             },
-            "smove" => either(key.arg_index == 1, "srem", "sadd"),
 
-            "hmset" | "hsetnx" | "hsetex" => "hset",
+            "hmset" | "hsetnx" => "hset",
             "hgetdel" => "hdel",
-            "hgetex" if args.is(2, "persist") => "hpersist",
-            "hgetex" | "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => {
-                either(after.len < before.len, "hdel", "hexpire")
-            }
 
             "zadd" if (2..args.len() - 2).all(|at| is_add_option(args.at(at))) => {
                 either((2..args.len() - 2).any(|at| args.is(at, "incr")), "zincr", "zadd")
@@ -146,10 +141,10 @@ impl Observed<'_> {
             "bzpopmin" => "zpopmin",
             "bzpopmax" => "zpopmax",
             "zmpop" | "bzmpop" => either(ends_with("min"), "zpopmin", "zpopmax"),
-            "zmove" if key.arg_index == 1 && !args.is(3, "byscore") => {
+            "zmove" | "bzmove" if key.arg_index == 1 && !args.is(3, "byscore") => {
                 either(args.is(3, "min"), "zpopmin", "zpopmax")
             }
-            "zmove" | "zmovemember" => either(key.arg_index == 1, "zrem", "zadd"),
+            "zmove" | "bzmove" | "zmovemember" => either(key.arg_index == 1, "zrem", "zadd"),
             "geoadd" => "zadd",
             "georadius" | "georadiusbymember" => "georadiusstore",
 
@@ -172,8 +167,6 @@ impl Observed<'_> {
             "increx" => self.deadline_ms(2).map(|_| expire),
             "set" => self.deadline_ms(3).map(|_| expire),
             "msetex" => self.deadline_ms(2 + 2 * parse_i64(args.at(1))? as usize).map(|_| expire),
-            "hsetex" if self.deadline_ms(2)? <= self.now_ms => Some((Classes::HASH, "hdel")),
-            "hsetex" => Some((Classes::HASH, "hexpire")),
             "xadd" if len <= key.before.unwrap_or_default().len => Some((Classes::STREAM, "xtrim")),
             _ => None,
         }
@@ -182,8 +175,7 @@ impl Observed<'_> {
     /// The expiry time given by the options from argument `first` on.
     fn deadline_ms(&self, first: usize) -> Option<i64> {
         let args = self.args;
-        let is_option = |at: &usize| self.spec.name != "hsetex" || !args.is(*at, "fields");
-        (first..args.len()).take_while(is_option).find_map(|at| {
+        (first..args.len()).find_map(|at| {
             TimeForm::from_option(args.at(at))?.at_ms(parse_i64(args.get(at + 1)?)?, self.now_ms)
         })
     }

@@ -59,11 +59,14 @@ pub fn names_stream(spec: &CommandSpec, args: Args<'_>) -> bool {
     positions.iter().any(|at| args.at(*at as usize).starts_with(PREFIX.as_bytes()))
 }
 
-/// An upper bound on the log bytes of a command's events. They repeat its keys, and no values.
+/// An upper bound on the log bytes of a command's events. They repeat its keys and the names of
+/// its fields or members, and no values.
 pub fn log_bytes(spec: &CommandSpec, args: Args<'_>) -> usize {
     let positions = key_positions(spec, args).filter(|_| spec.has(WRITE)).unwrap_or_default();
     let key_bytes = |at: &u32| 2 * (args.at(*at as usize).len() + FRAME_BYTES) + EFFECT_BYTES;
-    (LOG_BYTES_FACTOR - 1) * positions.iter().map(key_bytes).sum::<usize>()
+    // A part is listed in up to three events: as expired, as written, and with its deadline.
+    let part_bytes = 3 * super::parts::listed_bytes(spec, args);
+    (LOG_BYTES_FACTOR - 1) * positions.iter().map(key_bytes).sum::<usize>() + part_bytes
 }
 
 /// As [`EntryLimits::check_words`]. The error names the setting if the events are its cause.

@@ -284,3 +284,26 @@ fn words_are_taken_to_leave_themselves_twice() {
     assert!(limits.check_words(bytes_of_words(words(3, 1_001).as_args())).is_err());
     assert!(limits.check_words(bytes_of_words(words(200, 1).as_args())).is_err());
 }
+
+#[test]
+fn under_lrm_the_idle_time_runs_from_the_last_write() {
+    for (create, read, write) in [
+        ("SET k 1", "GET k", "INCR k"),
+        ("SET k 1", "TOUCH k", "EXPIRE k 99"),
+        ("RPUSH k a", "SORT k ALPHA STORE other", "LSET k 0 b"),
+        ("HSET k f v", "HGET k f", "HEXPIRE k 99 FIELDS 1 f"),
+        ("SADDEX k EX 99 MEMBERS 1 a", "SUNIONSTORE other k", "SPERSIST k MEMBERS 1 a"),
+        ("XADD k 1 f v", "XLEN k", "XADD k 2 f v"),
+        ("JSON.SET k $ 1", "JSON.GET k", "JSON.NUMINCRBY k $ 1"),
+        ("PFADD k a", "PFCOUNT k", "PFADD k b"),
+    ] {
+        let mut fixture = Fixture::new(1);
+        fixture.settings.eviction.policy = crate::settings::Policy::AllkeysLrm;
+        fixture.run(create);
+        fixture.advance_ms(5_000);
+        fixture.run(read);
+        assert_eq!(fixture.run_flat("OBJECT IDLETIME k"), ":5", "{read}");
+        fixture.run(write);
+        assert_eq!(fixture.run_flat("OBJECT IDLETIME k"), ":0", "{write}");
+    }
+}

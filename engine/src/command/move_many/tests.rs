@@ -59,7 +59,12 @@ fn zmove_selects_by_end_score_or_name() {
         ("ZMOVE k x BYSCORE 3 1", "*-1", "a b c", "b 9"),
         ("ZMOVE k k MIN", "*-1", "a b c", "b 9"),
         ("ZMOVE k x MIN COUNT 0", COUNT, "a b c", "b 9"),
-        ("ZMOVE k x BYSCORE 1", SYNTAX, "a b c", "b 9"),
+        (
+            "ZMOVE k x BYSCORE 1",
+            "-ERR wrong number of arguments for 'zmove' command",
+            "a b c",
+            "b 9",
+        ),
         ("ZMOVEMEMBER k x MEMBERS 4 c nx b c", "c 3 b 2", "a", "b 2 c 3"),
         ("ZMOVEMEMBER k x NX MEMBERS 2 a b", "a 1", "b c", "a 1 b 9"),
         ("ZMOVEMEMBER k x MEMBERS 2 a b XX", "b 2", "a c", "b 2"),

@@ -1,4 +1,4 @@
-//! XADD, and the commands that set its ids and bounds: XSETID and XCFGSET.
+//! XADD, and the commands that set its ids and bounds: XSETID, XIDMPRECORD and XCFGSET.
 
 use std::borrow::Cow;
 
@@ -12,17 +12,19 @@ use crate::command::call::Call;
 use crate::command::parse::integer;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX, wrong_arity};
 use crate::keyspace::Missing;
+use crate::settings::IdempotenceBounds;
 use crate::value::limits::EncodingLimits;
 use crate::value::stream::{Edit, Element, Id, Idempotence, Word, Words};
 
 pub fn xadd(call: &mut Call<'_, '_>) -> CommandResult {
     let addition = Addition::parse(call.args, &call.space.settings.encoding)?;
     let (key, now_ms) = (call.args.at(1), call.space.now_ms());
+    let bounds = &call.space.settings.idempotence;
     let added = update(&mut call.space, key, addition.missing, |stream| {
         if let Some(trim) = &addition.trim {
             trim.admit(stream, &mut call.bound)?;
         }
-        addition.run(stream, now_ms)
+        addition.run(stream, bounds, now_ms)
     })?;
     match added {
         Some(id) => write::id(&mut call.reply, id),
@@ -82,7 +84,12 @@ impl<'a> Addition<'a> {
     }
 
     /// Must not fail on a new stream, which would then exist without being logged.
-    fn run(&self, stream: &mut StreamUpdate<'_>, now_ms: i64) -> Result<Id, CommandError> {
+    fn run(
+        &self,
+        stream: &mut StreamUpdate<'_>,
+        bounds: &IdempotenceBounds,
+        now_ms: i64,
+    ) -> Result<Id, CommandError> {
         if let Some((producer, name)) = &self.mark
             && let Some(idempotence) = stream.idempotence()
             && let Some(id) = idempotence.find(producer, name, now_ms)
@@ -99,10 +106,7 @@ impl<'a> Addition<'a> {
         let (fields, values) = bytes.split_at(fields_end);
         stream.edit(Edit::Add { id, fields: Words::new(fields), values: Words::new(values) });
         if let Some((producer, name)) = &self.mark {
-            if stream.idempotence().is_none() {
-                stream.edit(Idempotence::default().with_duplicates(0));
-            }
-            stream.edit(Edit::Remember { producer, name, id });
+            remember(stream, *bounds, Edit::Remember { producer, name, id });
         }
         if let Some(trim) = &self.trim {
             trim.run(stream);
@@ -125,6 +129,13 @@ impl NewId {
             )),
         }
     }
+}
+
+fn remember(stream: &mut StreamUpdate<'_>, bounds: IdempotenceBounds, mark: Edit<'_>) {
+    if stream.idempotence().is_none() {
+        stream.edit(Idempotence::new(bounds).with_duplicates(0));
+    }
+    stream.edit(mark);
 }
 
 /// Consumes IDMP with a producer and a name, or IDMPAUTO with a producer.
@@ -190,10 +201,30 @@ pub fn xsetid(call: &mut Call<'_, '_>) -> CommandResult {
     set.map(|()| call.reply.ok()).ok_or(NO_SUCH_KEY)
 }
 
+/// Gives an existing entry an idempotent id. Redis writes this command to its AOF.
+pub fn xidmprecord(call: &mut Call<'_, '_>) -> CommandResult {
+    let (args, bounds) = (call.args, call.space.settings.idempotence);
+    let (producer, name, id) = (args.at(2), args.at(3), parse::id(args.at(4))?);
+    refuse_if(producer.is_empty(), "ERR producer ID must be non-empty")?;
+    refuse_if(name.is_empty(), "ERR idempotent ID must be non-empty")?;
+    let set = update(&mut call.space, args.at(1), Missing::Skip, |stream| {
+        refuse_if(stream.get(id).is_none(), "ERR No such message in stream")?;
+        let known = stream.idempotence().and_then(|it| it.find(producer, name, i64::MIN));
+        if known.is_none() {
+            remember(stream, bounds, Edit::Remember { producer, name, id });
+        }
+        refuse_if(
+            known.is_some_and(|known| known != id),
+            "ERR IID already exists for this producer with a different stream ID",
+        )
+    })?;
+    set.map(|()| call.reply.ok()).ok_or(NO_SUCH_KEY)
+}
+
 pub fn xcfgset(call: &mut Call<'_, '_>) -> CommandResult {
+    let default = Idempotence::new(call.space.settings.idempotence);
     let set = update(&mut call.space, call.args.at(1), Missing::Skip, |stream| {
         let [duration_s, len_max] = parse_bounds(call.args)?;
-        let default = Idempotence::default();
         let before = stream.idempotence().unwrap_or(&default);
         stream.edit(Edit::SetIdempotence {
             duration_s: duration_s.unwrap_or(before.duration_s),
@@ -207,8 +238,10 @@ pub fn xcfgset(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 fn parse_bounds(args: Args<'_>) -> Result<[Option<u64>; 2], CommandError> {
-    const BOUNDS: [(&str, i64, &str); 2] =
-        [("IDMP-DURATION", 86_400, "seconds"), ("IDMP-MAXSIZE", 10_000, "entries")];
+    const BOUNDS: [(&str, i64, &str); 2] = [
+        ("IDMP-DURATION", IdempotenceBounds::MAX.duration_s as i64, "seconds"),
+        ("IDMP-MAXSIZE", IdempotenceBounds::MAX.len_max as i64, "entries"),
+    ];
     let (mut options, mut given) = (Options::new(args, 2), [None; 2]);
     refuse_if(options.left() == 0, "ERR At least one parameter must be specified")?;
     while options.left() > 0 {

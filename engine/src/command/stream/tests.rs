@@ -153,3 +153,17 @@ fn maxcount_and_maxsize_bound_a_read_over_all_streams() {
         }
     }
 }
+
+#[test]
+fn stream_takes_the_bounds_of_the_settings_with_its_first_idempotent_id() {
+    let mut fixture = Fixture::new(1);
+    fixture.settings.idempotence = crate::settings::IdempotenceBounds { duration_s: 5, len_max: 1 };
+    let mut add = |name: &str, later_ms| {
+        fixture.advance_ms(later_ms);
+        fixture.run(&format!("XADD s IDMP p {name} * f v"))
+    };
+    let (first, second) = (add("a", 0), add("b", 0));
+    assert_eq!(add("b", 5_000), second);
+    assert_ne!(add("b", 1), second, "its time has passed");
+    assert_ne!(add("a", 0), first, "a later id has displaced it");
+}

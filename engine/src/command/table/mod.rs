@@ -29,6 +29,7 @@ mod search;
 mod series;
 mod server;
 mod set;
+mod set_expiry;
 mod stream;
 mod string;
 mod suggestions;
@@ -67,6 +68,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     hash_expiry::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
+    set_expiry::COMMANDS,
     zset::COMMANDS,
     zset_range::COMMANDS,
     stream::COMMANDS,

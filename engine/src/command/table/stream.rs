@@ -76,6 +76,12 @@ commands! {
         run: Engine(add::xcfgset), place: Primary,
         frees: Nothing,
     }
+    "xidmprecord" "key pid iid stream-id" {
+        summary: "Gives an existing entry of a stream an idempotent ID.",
+        group: "stream", since: "8.6.2", cost: "O(log(N)), N the number of entries",
+        arity: 5, flags: [WRITE DENYOOM FAST BRIEF], acl: [STREAM], keys: [one(1) [RW UPDATE]],
+        run: Engine(add::xidmprecord), place: Primary,
+    }
     "xlen" "key" {
         summary: "Counts the entries of a stream.",
         group: "stream", since: "5.0.0", cost: "O(1)",

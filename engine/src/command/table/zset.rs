@@ -102,6 +102,15 @@ commands! {
         keys: [one(1) [RW ACCESS DELETE], one(2) [RW UPDATE]],
         run: Engine(move_many::zmove), place: Primary,
     }
+    "bzmove" "source:key destination:key@1 (MIN | MAX):where timeout:double [COUNT count:int]" {
+        summary: "Moves members between sorted sets, blocking until one is available.",
+        group: "sorted-set", since: "8.12.0",
+        cost: "O(M*log(N)), N the members of the larger set, M those moved",
+        arity: -5, flags: [WRITE DENYOOM BLOCKING], acl: [SORTEDSET],
+        keys: [one(1) [RW ACCESS DELETE], one(2) [RW UPDATE]],
+        properties: [MovesWhenWoken],
+        run: Engine(move_many::bzmove), place: Primary, timeout: Seconds(|_| Some(4)),
+    }
     "zmovemember" "source:key destination:key@1 [NX | XX]:condition \
                    MEMBERS (num-members:int member...):members" {
         summary: "Moves the given members between sorted sets.",

@@ -37,6 +37,7 @@ pub(super) enum Kind {
     ZSet,
     Stream,
     ExpiringHash,
+    ExpiringSet,
     Extension,
 }
 
@@ -50,6 +51,7 @@ pub(super) fn kind_of(value: &Value) -> Kind {
         Value::ZSet(_) => Kind::ZSet,
         Value::Stream(_) => Kind::Stream,
         Value::ExpiringHash(_) => Kind::ExpiringHash,
+        Value::ExpiringSet(_) => Kind::ExpiringSet,
         Value::Extension(_) => Kind::Extension,
     }
 }

@@ -68,6 +68,18 @@ fn the_longest_unused_keys_go_first_whatever_their_shard() {
 }
 
 #[test]
+fn under_lrm_reads_do_not_protect_a_key() {
+    let mut fixture = Fixture::new(1, Policy::AllkeysLrm);
+    fixture.fill("key", 0..2000, None);
+    for number in 0..1000 {
+        fixture.space(0).read(format!("key:{number}").as_bytes());
+    }
+    assert_eq!(fixture.evict(1000), 1000);
+    let read = fixture.numbers_left("key", 0..1000).len();
+    assert!(read < 130, "{read} of the older half are left");
+}
+
+#[test]
 fn the_least_used_keys_go_first() {
     let mut fixture = Fixture::new(1, Policy::AllkeysLfu);
     fixture.settings.eviction.lfu_log_factor = 0;

@@ -8,6 +8,7 @@ use super::edit::Edit;
 use super::id::Id;
 use super::sorted::{Item, Sorted, arc_bytes};
 use crate::defrag::relocate_fields;
+use crate::settings::IdempotenceBounds;
 use crate::table::alloc_size;
 
 #[derive(Clone)]
@@ -39,12 +40,16 @@ struct Producer {
 /// With the bounds that Redis has by default.
 impl Default for Idempotence {
     fn default() -> Idempotence {
-        let (marks, producers) = Default::default();
-        Idempotence { duration_s: 100, len_max: 100, added: 0, duplicates: 0, marks, producers }
+        Idempotence::new(IdempotenceBounds::default())
     }
 }
 
 impl Idempotence {
+    pub(crate) fn new(IdempotenceBounds { duration_s, len_max }: IdempotenceBounds) -> Idempotence {
+        let (marks, producers) = Default::default();
+        Idempotence { duration_s, len_max, added: 0, duplicates: 0, marks, producers }
+    }
+
     pub(crate) fn producer_count(&self) -> usize {
         self.producers.len()
     }
@@ -81,7 +86,7 @@ impl Idempotence {
 
     pub(super) fn set_bounds(&mut self, duration_s: u64, len_max: u64) {
         if (duration_s, len_max) != (self.duration_s, self.len_max) {
-            *self = Idempotence { duration_s, len_max, ..Idempotence::default() };
+            *self = Idempotence::new(IdempotenceBounds { duration_s, len_max });
         }
     }
 

@@ -224,6 +224,7 @@ pub struct Config {
     pub maxmemory_bytes: u64,
     pub maxmemory_clients: ClientMemory,
     pub eviction: Eviction,
+    pub idempotence: engine::settings::IdempotenceBounds,
     /// The size limits of a log entry. Not configurable.
     pub entry: EntryLimits,
     /// The cluster versions that this binary supports. Not configurable.
@@ -388,6 +389,7 @@ impl Default for Config {
             maxmemory_bytes: 0,
             maxmemory_clients: ClientMemory::Bytes(0),
             eviction: Eviction::default(),
+            idempotence: Default::default(),
             entry: EntryLimits::default(),
             applied: Versions::OWN,
             slowlog_slower_than_us: 10_000,
@@ -533,6 +535,7 @@ impl Config {
             has_archive: self.archive.is_on(),
             tombstones_until_ms: i64::MIN,
             eviction: self.eviction,
+            idempotence: self.idempotence,
             entry: EntryLimits {
                 can_spare: self.entry.can_spare.and(self.can_spare),
                 ..self.entry

@@ -64,7 +64,6 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
     ("slave-", "--nodes or --join form a cluster"),
     ("slot-migration-", ""),
     ("slowlog-entry-", "an entry keeps 32 words of 128 bytes"),
-    ("stream-idmp-", "XCFGSET sets it for each stream"),
     ("syslog-", "the log goes to standard error"),
     ("tcp-backlog", "the system maximum is used"),
     ("tls-", "docs/operate/encryption.md lists the settings of TLS"),

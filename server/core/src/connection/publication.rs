@@ -6,6 +6,7 @@ use std::ops::Range;
 use base::machine::messages::Position;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
+use smallvec::SmallVec;
 
 use super::subscriptions::Kind;
 
@@ -47,11 +48,21 @@ impl Publication {
         Publication { kind: Kind::Channel, channel_len, bytes, key: None, standing }
     }
 
-    /// A keyspace notification. The key is either the end of the channel's name, or the message.
-    pub(crate) fn of_key(mut self, db: u16, key_len: usize, is_in_channel: bool) -> Publication {
-        let end = if is_in_channel { self.channel_len } else { self.bytes.len() };
-        self.key = Some((db, end - key_len..end));
-        self
+    /// A keyspace notification. Of the parts of its channel's name and then of its message, the one
+    /// at `key_at` is the key.
+    pub(crate) fn of_event<'p>(
+        channel: impl Iterator<Item = &'p [u8]>,
+        message: &[&'p [u8]],
+        db: u16,
+        key_at: usize,
+    ) -> Publication {
+        let parts: SmallVec<&[u8], 12> = channel.chain(message.iter().copied()).collect();
+        let end_of = |count: usize| parts[..count].iter().map(|part| part.len()).sum();
+        Publication {
+            channel_len: end_of(parts.len() - message.len()),
+            key: Some((db, end_of(key_at)..end_of(key_at + 1))),
+            ..Publication::from_parts(&parts)
+        }
     }
 
     /// The database and the key of a keyspace notification.

@@ -40,16 +40,20 @@ impl Pubsub {
         is_follower_shard: bool,
     ) {
         let (id, classes) = (shard.id(), self.wanted_classes());
+        let mut subkeys = Vec::new();
         for (notice, db, key) in shard.notices.since(0) {
             match notice {
                 Notice::Changed(writer) => self.on_change(id, key, writer),
                 Notice::Lapsed => self.on_change(id, key, None),
                 Notice::Read(reader) if is_follower_shard => self.on_follower_read(key, reader),
                 Notice::Read(reader) => self.on_read(id, hasher, key, reader),
-                Notice::Event(class, name) if classes.has(class) => {
-                    self.queue_keyspace_event(shard, db, key, name);
+                Notice::Subkey => subkeys.push(key),
+                Notice::Event(class, name) => {
+                    if classes.has(class) {
+                        self.queue_keyspace_event(shard, (db, key), name, &subkeys);
+                    }
+                    subkeys.clear();
                 }
-                Notice::Event(..) => {}
                 Notice::Flushed => self.on_flush(context, id),
             }
         }

@@ -4,12 +4,24 @@
 
 use engine::classes::Classes;
 use engine::keyspace::Shard;
+use engine::keyspace::notices::join_subkeys;
 use faults::Fault;
 
 use super::Pubsub;
 use super::queues::UnreleasedEvents;
 use crate::connection::publication::Publication;
 use crate::context::Context;
+
+const KEYSPACE: &[u8] = b"__keyspace@";
+const KEYEVENT: &[u8] = b"__keyevent@";
+const SUBKEYSPACE: &[u8] = b"__subkeyspace@";
+const SUBKEYEVENT: &[u8] = b"__subkeyevent@";
+const SUBKEYSPACE_ITEM: &[u8] = b"__subkeyspaceitem@";
+const SUBKEYSPACE_EVENT: &[u8] = b"__subkeyspaceevent@";
+
+/// The beginnings of the names of all channels of notifications.
+pub(crate) const CHANNEL_PREFIXES: [&[u8]; 6] =
+    [KEYSPACE, KEYEVENT, SUBKEYSPACE, SUBKEYEVENT, SUBKEYSPACE_ITEM, SUBKEYSPACE_EVENT];
 
 impl Pubsub {
     /// The event classes to publish; none without subscribers.
@@ -22,25 +34,51 @@ impl Pubsub {
         self.unreleased_events = UnreleasedEvents::default();
     }
 
-    pub(super) fn queue_keyspace_event(&mut self, shard: &Shard, db: u16, key: &[u8], event: &str) {
+    /// `subkeys` has the fields or members that the event names.
+    pub(super) fn queue_keyspace_event(
+        &mut self,
+        shard: &Shard,
+        (db, key): (u16, &[u8]),
+        event: &str,
+        subkeys: &[&[u8]],
+    ) {
         let index = shard.open_index() - u64::from(shard.effects.is_empty());
         let mut digits = itoa::Buffer::new();
         let (number, event) = (digits.format(db).as_bytes(), event.as_bytes());
-        for (class, prefix, name, payload) in [
-            (Classes::KEYSPACE, b"__keyspace@", key, event),
-            (Classes::KEYEVENT, b"__keyevent@", event, key),
-        ] {
-            if !self.event_classes.has(class) {
-                continue;
-            }
-            let parts = [prefix, number, b"__:", name, payload];
-            let publication =
-                Publication::from_parts(&parts).of_key(db, key.len(), class == Classes::KEYSPACE);
+        // `key_at` is the position of the key among the parts of the name and then the payload.
+        let mut queue = |prefix: &[u8], name: &[&[u8]], payload: &[&[u8]], key_at: usize| {
+            let channel = [prefix, number, b"__:"].into_iter().chain(name.iter().copied());
+            let publication = Publication::of_event(channel, payload, db, 3 + key_at);
             if self.directory.reach(publication.kind, publication.channel()).count > 0 {
                 self.unreleased_events.bytes += publication.bytes();
                 let queue = self.unreleased_events.queues.entry(shard.id()).or_default();
                 queue.push_back((index, publication));
             }
+        };
+        let classes = self.event_classes;
+        if classes.has(Classes::KEYSPACE) {
+            queue(KEYSPACE, &[key], &[event], 0);
+        }
+        if classes.has(Classes::KEYEVENT) {
+            queue(KEYEVENT, &[event], &[key], 1);
+        }
+        if subkeys.is_empty() || !classes.has_subkeys() {
+            return;
+        }
+        let list = &join_subkeys(subkeys)[..];
+        if classes.has(Classes::SUBKEYSPACE) {
+            queue(SUBKEYSPACE, &[key], &[event, b"|", list], 0);
+        }
+        if classes.has(Classes::SUBKEYEVENT) {
+            let len = key.len().to_string();
+            queue(SUBKEYEVENT, &[event], &[len.as_bytes(), b":", key, b"|", list], 3);
+        }
+        // A line break in the key would make the channel's name ambiguous.
+        if classes.has(Classes::SUBKEYSPACE_ITEM) && !key.contains(&b'\n') {
+            subkeys.iter().for_each(|it| queue(SUBKEYSPACE_ITEM, &[key, b"\n", it], &[event], 0));
+        }
+        if classes.has(Classes::SUBKEYSPACE_EVENT) {
+            queue(SUBKEYSPACE_EVENT, &[event, b"|", key], &[list], 2);
         }
     }
 

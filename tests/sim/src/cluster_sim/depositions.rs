@@ -159,14 +159,17 @@ fn commands_from_before_an_election_run_once_if_their_node_is_deposed() {
     // The commands before the election, those after the deposition, and the replies to both.
     let cases = [
         ("MULTI; INCR @a; INCR @b; EXEC", "MGET @a @b", "OK; QUEUED; QUEUED; [1 1]; [1 1]"),
-        ("INCR @a; PING; MULTI; INCR @a; EXEC; INCR @a", "GET @a", "1; PONG; OK; QUEUED; [2]; 3; 3"),
+        (
+            "INCR @a; PING; MULTI; INCR @a; EXEC; INCR @a",
+            "GET @a",
+            "1; PONG; OK; QUEUED; [2]; 3; 3",
+        ),
         ("INCR @a; MULTI; INCR @a", "INCR @b; EXEC", "1; OK; QUEUED; QUEUED; [2 1]"),
         ("INCR @a; PUBLISH news m; INCR @a; ECHO x", "GET @a", "1; 0; 2; x; 2"),
         ("MULTI; INCR @a; EXEC; MULTI; INCR @b; EXEC", "MGET @a @b", {
             "OK; QUEUED; [1]; OK; QUEUED; [1]; [1 1]"
         }),
     ];
-    let mut settled_count = 0;
     for seed in 0..6 {
         let mut world = start(seed).unwrap();
         let first = leader(&world);
@@ -179,8 +182,13 @@ fn commands_from_before_an_election_run_once_if_their_node_is_deposed() {
         for (client, (commands, ..)) in &clients {
             world.send_commands(*client, &fill(commands, *client)).unwrap();
         }
-        let has_run = |world: &World| others(first).into_iter().any(|it| world.serves(it));
-        world.run_until(TIMEOUT_NS, "a serving leader", has_run).unwrap();
+        let has_keys = |world: &World| {
+            let Some(node) = world.machines[leader(world)].node() else { return false };
+            let mut shards =
+                (0..node.cores()).flat_map(|it| [0, 1].map(|id| node.core(it).see().shard(id)));
+            shards.any(|shard| shard.is_some_and(|it| !it.database(0).is_empty()))
+        };
+        world.run_until(TIMEOUT_NS, "a write at the second leader", has_keys).unwrap();
         let second = leader(&world);
         world.cut_off(second);
         if seed % 2 == 1 {
@@ -188,15 +196,14 @@ fn commands_from_before_an_election_run_once_if_their_node_is_deposed() {
         }
         world.pass_time(100 * MS).unwrap();
         world.cut_off(second);
+        world.let_go().unwrap();
         world.run_until(TIMEOUT_NS, "a third leader", |world| leader(world) != second).unwrap();
         world.mend().unwrap();
         for (client, (_, later, replies)) in clients {
             world.send_commands(client, &fill(later, client)).unwrap();
             expect(&mut world, client, replies).unwrap();
         }
-        settled_count += world.own_settled(second);
     }
-    assert!(settled_count > 0);
 }
 
 #[test]

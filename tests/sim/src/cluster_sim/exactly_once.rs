@@ -717,3 +717,19 @@ fn write_does_not_overtake_a_command_whose_reply_is_not_logged() {
     };
     on_seeds(8, scene).unwrap();
 }
+
+/// The pop commits, and its reply never reaches the follower.
+#[test]
+fn popped_element_of_megabytes_reaches_its_client_through_a_failover() {
+    let mut world = start(0, 3).unwrap();
+    let first = leader(&world);
+    let deaf = others(first)[0];
+    let (client, element) = (world.open_client(deaf), "v".repeat(1_200_000));
+    world.run_command(client, &format!("RPUSH jobs {element} next")).unwrap();
+    world.wires.cut = [(first, deaf)].into_iter().collect();
+    world.send_commands(client, "LPOP jobs").unwrap();
+    world.pass_time(100 * MS).unwrap();
+    world.stop(first, false, 3_600_000 * MS);
+    assert!(flat(&world.next_reply(client).unwrap()) == element);
+    assert_eq!(flat(&world.run_command(client, "LRANGE jobs 0 -1").unwrap()), "[next]");
+}

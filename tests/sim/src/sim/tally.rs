@@ -1,12 +1,13 @@
 //! A counter that is kept in all newer types at once, for both simulators.
 //!
-//! One transaction adds an element to a stream, its pending entries, a hash with deadlines, a
-//! bitmap, a geo set and a HyperLogLog. It then reads their sizes, which must agree.
+//! One transaction adds an element to a stream, its pending entries, a hash and a set with
+//! deadlines, a bitmap, a geo set and a HyperLogLog. It then reads their sizes, which must
+//! agree.
 
 use super::client::Reply;
 
-const WRITES: usize = 9;
-const READS: usize = 7;
+const WRITES: usize = 12;
+const READS: usize = 8;
 pub(crate) const REPLY_COUNT: usize = WRITES + READS + 2;
 
 /// The commands of one step. `value` is new.
@@ -18,6 +19,10 @@ pub fn commands(value: u64) -> [String; REPLY_COUNT] {
         "XREADGROUP GROUP g c STREAMS tally:x >",
         "HSETEX tally:h EX 900000000 FIELDS 1 # v",
         "HSETEX tally:brief PX 50 FIELDS 1 # v",
+        // Below cluster version 12, only the first of these three succeeds.
+        "SADD tally:m #",
+        "SEXPIRE tally:m 900000000 MEMBERS 1 #",
+        "SADDEX tally:passing PX 50 MEMBERS 1 #",
         "SETBIT tally:b # 1",
         "BITOP OR tally:o tally:b tally:o",
         "GEOADD tally:g 13.# 52 #",
@@ -27,6 +32,7 @@ pub fn commands(value: u64) -> [String; REPLY_COUNT] {
         "XLEN tally:x",
         "XPENDING tally:x g",
         "HLEN tally:h",
+        "SCARD tally:m",
         "BITCOUNT tally:o",
         "GEOSEARCHSTORE tally:s tally:g FROMLONLAT 13 52 BYRADIUS 99 km",
         "EXEC",

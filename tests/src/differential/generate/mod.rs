@@ -50,6 +50,7 @@ static FAMILIES: &[&Family] = &[
     &streams::IDEMPOTENT,
     &streams::RELEASED,
     &hash_expiry::FAMILY,
+    &hash_expiry::SETS,
 ];
 
 /// The families that need more than Redis 7.0, with the first version to compare them with.
@@ -57,7 +58,8 @@ const MIN_VERSIONS: &[(&str, (u32, u32))] = &[
     ("bitmaps-8.2", (8, 2)),
     ("compare", (8, 8)),
     ("delifeq", (9, 0)),
-    ("hash-expiry", (8, 2)),
+    ("hash-expiry", (8, 8)),
+    ("set-expiry", (8, 12)),
     ("streams-8.2", (8, 2)),
     ("streams-8.6", (8, 6)),
     ("streams-8.8", (8, 8)),

@@ -112,6 +112,10 @@ fn single(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
         Change::ListRemove { index, count } => ("lrem", json!({"index": index, "count": count})),
         Change::SetAdd(member) => ("sadd", json!({"member": text(member)})),
         Change::SetRemove(member) => ("srem", json!({"member": text(member)})),
+        Change::SetExpire { at_ms, member } => {
+            ("sexpire", json!({"member": text(member), "expires_ms": at_ms}))
+        }
+        Change::SetPersist(member) => ("spersist", json!({"member": text(member)})),
         Change::SortedSetAdd { score, member } => ("zadd", scored((member, score))),
         Change::SortedSetRemove(member) => ("zrem", json!({"member": text(member)})),
         Change::Stream(edit) => from_stream_edit(edit.unpack()),
@@ -196,10 +200,17 @@ fn value_to_json(value: ValueRef<'_>) -> (&'static str, Json) {
         ValueRef::Set(set) => {
             ("set", sorted(set.iter().map(|it| it.to_vec())).map(|it| text(&it)).collect())
         }
+        ValueRef::ExpiringSet(set) => {
+            let member = |name: Vec<u8>| match set.deadline_ms(&name) {
+                Some(at_ms) => json!({"member": text(&name), "expires_ms": at_ms}),
+                None => text(&name),
+            };
+            ("set", sorted(set.plain().iter().map(|it| it.to_vec())).map(member).collect())
+        }
         ValueRef::ZSet(zset) => ("zset", zset.iter().map(scored).collect()),
         ValueRef::Hash(hash) => ("hash", sorted(hash.iter()).map(|it| field(it, None)).collect()),
         ValueRef::ExpiringHash(hash) => {
-            let fields = sorted(hash.fields().iter());
+            let fields = sorted(hash.plain().iter());
             ("hash", fields.map(|it| field(it, hash.deadline_ms(it.0))).collect())
         }
         ValueRef::Stream(stream) => {

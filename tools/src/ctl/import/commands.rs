@@ -58,7 +58,7 @@ impl Key<'_> {
         let at_ms = self.expires_at_ms.map(|at_ms| at_ms.max(1).to_string());
         let at_ms = at_ms.as_deref().map(str::as_bytes);
         let is_small = self.is_small(expanded_bytes);
-        let hides_deadlines = O::REWRITES_DEADLINES && self.encoding.has_field_deadlines();
+        let hides_deadlines = O::REWRITES_DEADLINES && self.encoding.has_part_deadlines();
         // A batch of short, sparse bitmaps could expand beyond the size of a log entry.
         let may_restore = is_small && !hides_deadlines && !self.encoding.is_bitmap();
         if may_restore && (at_ms.is_some() || !self.encoding.is_string()) {
@@ -76,7 +76,7 @@ impl Key<'_> {
             let (command, length) = measure(&item);
             length_command = command;
             sent += length;
-            has_deadlines |= matches!(item, Item::Field { deadline_ms: Some(_), .. });
+            has_deadlines |= item.deadline().is_some();
             self.send_item(item, outlet)
         })?;
         if !is_small
@@ -86,7 +86,7 @@ impl Key<'_> {
             return Ok(Arrival::LengthMismatch { sent, found });
         }
         if has_deadlines {
-            self.send_field_deadlines(outlet)?;
+            self.send_part_deadlines(outlet)?;
         }
         if let Some(at_ms) = at_ms {
             outlet.send(&[b"PEXPIREAT", self.name, at_ms])?;
@@ -130,11 +130,14 @@ impl Key<'_> {
         payload
     }
 
-    fn send_field_deadlines(&self, outlet: &mut impl Outlet) -> Result<()> {
+    fn send_part_deadlines(&self, outlet: &mut impl Outlet) -> Result<()> {
         self.for_each_item(|item| {
-            let Item::Field { name, deadline_ms: Some(at_ms), .. } = item else { return Ok(()) };
-            let at_ms = at_ms.to_string();
-            outlet.send(&[b"HPEXPIREAT", self.name, at_ms.as_bytes(), b"FIELDS", b"1", name])
+            let Some((name, at_ms)) = item.deadline() else { return Ok(()) };
+            let (command, keyword): (_, &[u8]) = match item {
+                Item::SetMember(..) => (b"SPEXPIREAT", b"MEMBERS"),
+                _ => (b"HPEXPIREAT", b"FIELDS"),
+            };
+            outlet.send(&[command, self.name, at_ms.to_string().as_bytes(), keyword, b"1", name])
         })
     }
 
@@ -182,7 +185,7 @@ impl Key<'_> {
                 parts.try_for_each(|part| outlet.send(&[b"APPEND", key, part]))
             }
             Item::ListElement(element) => outlet.send(&[b"RPUSH", key, element]),
-            Item::SetMember(member) => outlet.send(&[b"SADD", key, member]),
+            Item::SetMember(member, _) => outlet.send(&[b"SADD", key, member]),
             Item::Scored(member, score) => {
                 outlet.send(&[b"ZADD", key, format_double(score).as_bytes(), member])
             }
@@ -222,13 +225,24 @@ impl Key<'_> {
             Edit::SetIdempotence { duration_s, len_max, .. } => {
                 ("XCFGSET", format!("IDMP-DURATION {duration_s} IDMP-MAXSIZE {len_max}"))
             }
-            // The groups exist already. No command can set idempotent ids.
+            Edit::Remember { producer, name, id } if outlet.format().is_since_8_8() => {
+                let id = id.to_string();
+                return outlet.send(&record_mark(self.name, [producer, name, id.as_bytes()]));
+            }
+            // The groups exist already.
             _ => return Ok(()),
         };
         let mut args = vec![command.as_bytes(), self.name];
         args.extend(arguments.split(' ').map(str::as_bytes).chain(pairs.iter().map(Vec::as_slice)));
         outlet.send(&args)
     }
+}
+
+/// The command that gives a stream's entry an idempotent id: a producer, its id and the entry's. It
+/// does nothing if the entry has been deleted, which XIDMPRECORD alone would refuse.
+pub(super) fn record_mark<'a>(key: &'a [u8], [producer, name, id]: [&'a [u8]; 3]) -> [&'a [u8]; 7] {
+    const SCRIPT: &[u8] = b"redis.pcall('XIDMPRECORD', KEYS[1], unpack(ARGV))";
+    [b"EVAL", SCRIPT, b"1", key, producer, name, id]
 }
 
 /// Deterministic, so that a rerun replaces what an interrupted run left.
@@ -243,7 +257,7 @@ fn measure(item: &Item<'_>) -> (&'static str, u64) {
     match item {
         Item::String(text) => ("STRLEN", text.len() as u64),
         Item::ListElement(_) => ("LLEN", 1),
-        Item::SetMember(_) => ("SCARD", 1),
+        Item::SetMember(..) => ("SCARD", 1),
         Item::Scored(..) => ("ZCARD", 1),
         Item::Field { .. } => ("HLEN", 1),
         Item::Extension(_) => ("EXISTS", 1),

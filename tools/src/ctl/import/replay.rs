@@ -26,7 +26,7 @@ use omissions::Omissions;
 use sequence::Command;
 use target::{MARKER, Target};
 
-use super::commands::{Key, Outlet};
+use super::commands::{Key, Outlet, record_mark};
 use super::source::{self, Entry, Source};
 use super::support::Support;
 use crate::ctl::access::{SCAN_PROBE, require_visible};
@@ -284,7 +284,8 @@ impl Replay {
     /// The Unix time in milliseconds. `form` is the name of an option or of a command.
     fn to_unix_ms(&self, form: &[u8], time: &[u8]) -> Result<i64> {
         let form = form.to_ascii_lowercase();
-        let unit_ms = if form.starts_with(b"p") || form.starts_with(b"hp") { 1 } else { 1000 };
+        let unit_ms =
+            if matches!(form[..], [b'p', ..] | [b'h' | b's', b'p', ..]) { 1 } else { 1000 };
         let lag_ms = self.received_at.map_or(0, |at| at.elapsed().as_millis() as i64);
         let base_ms = if form.ends_with(b"at") { 0 } else { self.now_ms() - lag_ms };
         let time = parse_i64(time).context("a deadline is not a number")?;
@@ -307,10 +308,14 @@ impl Replay {
         self.forward(&[&args[..at], &[b"PXAT", &time], &args[at + 2..]].concat())
     }
 
-    /// Sends HEXPIRE, HSETEX or one of their relatives.
+    /// Sends HEXPIRE, HSETEX, SEXPIRE or one of their relatives.
     fn send_with_fields(&mut self, name: &[u8], args: &[&[u8]]) -> Result<()> {
         let step = if name == b"hsetex" { 2 } else { 1 };
-        let first = position(&args[2..], &["FIELDS"]).context("FIELDS is missing")? + 4;
+        let (keyword, command) = match name.starts_with(b"h") {
+            true => ("FIELDS", b"HPEXPIREAT"),
+            false => ("MEMBERS", b"SPEXPIREAT"),
+        };
+        let first = position(&args[2..], &[keyword]).context(format!("{keyword} is missing"))? + 4;
         let fields = counted_args(args, first - 1, step)?;
         let (form_at, form, time_at): (_, &[u8], _) = if name.ends_with(b"ex") {
             let before = time_option(&args[..first - 2], 2);
@@ -318,7 +323,7 @@ impl Replay {
             let Some(at) = found else { return self.forward(args) };
             (at, b"PXAT", at + 1)
         } else {
-            (0, b"HPEXPIREAT", 2)
+            (0, command, 2)
         };
         let at_ms = self.to_unix_ms(args[form_at], args[time_at])?;
         let fields = fields.iter().copied().step_by(step);
@@ -338,8 +343,11 @@ impl Replay {
             (b"del" | b"unlink" | b"getdel", keys) => {
                 keys.iter().for_each(|key| deadlines.databases[current_db].forget(key));
             }
-            (b"hdel", [key, fields @ ..]) => {
+            (b"hdel" | b"srem", [key, fields @ ..]) => {
                 deadlines.databases[current_db].forget_fields(key, fields)
+            }
+            (b"smove", [from, to, member]) => {
+                deadlines.databases[current_db].move_member(from, to, member)
             }
             (b"rename" | b"renamenx", [from, to]) if from != to => {
                 deadlines.copy((current_db, from), (current_db, to));
@@ -415,8 +423,13 @@ impl Outlet for Replay {
                 b"hexpire" | b"hpexpire" | b"hexpireat" | b"hpexpireat" | b"hsetex" | b"hgetex",
                 [_, ..],
             ) => self.send_with_fields(name, args),
-            (b"xadd" | b"xtrim", [_, ..]) => {
-                without_replica_options(args).map_or(Ok(()), |args| self.forward(&args))
+            (b"sexpire" | b"spexpire" | b"sexpireat" | b"spexpireat" | b"saddex", [_, ..]) => {
+                self.send_with_fields(name, args)
+            }
+            (b"xadd" | b"xtrim", [key, ..]) => {
+                let Some((args, mark)) = without_replica_options(args) else { return Ok(()) };
+                self.forward(&args)?;
+                mark.map_or(Ok(()), |mark| self.forward(&record_mark(key, mark)))
             }
             // Each shard of a Redis Cluster brings the same libraries.
             (b"function", [verb, source]) if is_any(verb, &["LOAD"]) => {
@@ -438,10 +451,13 @@ impl Outlet for Replay {
     }
 }
 
+/// A producer, its idempotent id, and the id of the entry.
+type Mark<'a> = [&'a [u8]; 3];
+
 /// A primary makes the trimming exact and the id explicit. It keeps LIMIT and IDMP, which only a
 /// replica accepts then. `None` for a duplicate that the primary suppressed: its id is still `*`.
-fn without_replica_options<'a>(args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
-    let mut is_idempotent = false;
+fn without_replica_options<'a>(args: &[&'a [u8]]) -> Option<(Vec<&'a [u8]>, Option<Mark<'a>>)> {
+    let (mut is_idempotent, mut named) = (false, None);
     let (mut kept, mut rest) = (args[..2].to_vec(), &args[2..]);
     while let [option, next, ..] = rest {
         let (len, is_kept) = match &option.to_ascii_lowercase()[..] {
@@ -453,10 +469,16 @@ fn without_replica_options<'a>(args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         };
         let Some(part) = rest.split_off(..len) else { break };
         is_idempotent |= is_any(option, &["IDMP", "IDMPAUTO"]);
+        if let [_, producer, name] = *part
+            && is_any(option, &["IDMP"])
+        {
+            named = Some((producer, name));
+        }
         kept.extend(part.iter().filter(|_| is_kept));
     }
     kept.extend(rest);
-    (!is_idempotent || !matches!(rest, [b"*", ..])).then_some(kept)
+    let mark = named.zip(rest.first()).map(|((producer, name), id)| [producer, name, id]);
+    (!is_idempotent || !matches!(rest, [b"*", ..])).then_some((kept, mark))
 }
 
 /// The index of EX or a similar option that has an argument.

@@ -33,7 +33,7 @@ pub(super) struct Events {
     pub changed: HashSet<Name>,
     pub write_count: u64,
     /// The hash of the last event, if that was the expiry of fields. A `del` follows the last one.
-    expiring_hash: Option<Name>,
+    expiring_key: Option<Name>,
     /// Incremented by the consumer. Once `acked_ping` equals it, all earlier events are in
     /// `changed`.
     pub requested_ping: i64,
@@ -164,9 +164,9 @@ impl Events {
             && event != "keymiss"
         {
             let name = (database.parse()?, content.bytes()?);
-            let is_emptied = self.expiring_hash.take().is_some_and(|it| it == name);
+            let is_emptied = self.expiring_key.take().is_some_and(|it| it == name);
             match event {
-                "hexpired" => self.expiring_hash = Some(name.clone()),
+                "hexpired" | "sexpired" => self.expiring_key = Some(name.clone()),
                 "expired" => {}
                 "del" if is_emptied => {}
                 _ => self.write_count += 1,

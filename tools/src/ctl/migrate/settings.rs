@@ -6,12 +6,14 @@ use base::config::{Config, settings};
 use crate::ctl::client::{Link, Server};
 
 /// Copied after the cut-over, since eviction or events would disturb the copying.
-const COPIED: [&str; 10] = [
+const COPIED: [&str; 12] = [
     "notify-keyspace-events",
     "maxmemory-policy",
     "maxmemory-samples",
     "lfu-log-factor",
     "lfu-decay-time",
+    "stream-idmp-duration",
+    "stream-idmp-maxsize",
     "timeout",
     "proto-max-bulk-len",
     "busy-reply-threshold",

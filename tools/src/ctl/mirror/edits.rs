@@ -34,7 +34,8 @@ impl Editor<'_> {
             (Change::Expire { at_ms }, _) => self.run(&format!("PEXPIREAT @ {at_ms}"), &[]),
             (Change::Persist, _) => self.run("PERSIST @", &[]),
             // The target may lack these keys.
-            (Change::Rename { .. }, ValueRef::ExpiringHash(_) | ValueRef::Extension(_)) => None,
+            (Change::Rename { .. }, value) if value.deadlines().is_some() => None,
+            (Change::Rename { .. }, ValueRef::Extension(_)) => None,
             (Change::Rename { to }, _) if support.may_write(self.db, to) => {
                 self.run("RENAME @ ?", &[to])
             }
@@ -44,10 +45,10 @@ impl Editor<'_> {
             (Change::HashSet { field, value }, _) => self.run("HSET @ ? ?", &[field, value]),
             (Change::HashDelete(field), _) => self.run("HDEL @ ?", &[field]),
             (Change::HashExpire { at_ms, field }, ValueRef::ExpiringHash(hash)) => {
-                self.set_field(field, hash.fields().get(field)?, Some(at_ms))
+                self.set_field(field, hash.plain().get(field)?, Some(at_ms))
             }
             (Change::HashPersist(field), ValueRef::ExpiringHash(hash)) => {
-                self.set_field(field, hash.fields().get(field)?, None)
+                self.set_field(field, hash.plain().get(field)?, None)
             }
             (Change::ListPushFront(element), _) => self.run("LPUSH @ ?", &[element]),
             (Change::ListPushBack(element), _) => self.run("RPUSH @ ?", &[element]),
@@ -67,6 +68,12 @@ impl Editor<'_> {
                 (index..index + count).try_for_each(|at| self.set_element(at, self.placeholder))?;
                 let sign = if index > list.len() as u64 / 2 { -1 } else { 1 };
                 self.run(&format!("LREM @ {} ?", sign * count as i64), &[self.placeholder])
+            }
+            (Change::SetAdd(member) | Change::SetPersist(member), ValueRef::ExpiringSet(_)) => {
+                self.set_member(member, None)
+            }
+            (Change::SetExpire { at_ms, member }, ValueRef::ExpiringSet(_)) => {
+                self.set_member(member, Some(at_ms))
             }
             (Change::SetAdd(member), _) => self.run("SADD @ ?", &[member]),
             (Change::SetRemove(member), _) => self.run("SREM @ ?", &[member]),
@@ -92,6 +99,23 @@ impl Editor<'_> {
         if let Some(at_ms) = at_ms {
             self.run(&format!("HPEXPIREAT @ {at_ms} FIELDS 1 ?"), &[field])?;
         }
+        self.restore_expiry()
+    }
+
+    /// As [`Editor::set_field`], for a member of a set.
+    fn set_member(&mut self, member: &[u8], at_ms: Option<i64>) -> Option<()> {
+        let support = &self.target.support;
+        let has_deadlines = support.format == Format::Redis812;
+        require(has_deadlines || at_ms.is_none() || support.skips_unsupported)?;
+        match at_ms {
+            _ if !has_deadlines => self.run("SADD @ ?", &[member]),
+            Some(at_ms) => self.run(&format!("SADDEX @ PXAT {at_ms} MEMBERS 1 ?"), &[member]),
+            None => self.run("SADDEX @ MEMBERS 1 ?", &[member]),
+        }?;
+        self.restore_expiry()
+    }
+
+    fn restore_expiry(&mut self) -> Option<()> {
         let key_at_ms = self.before?.expires_at_ms();
         key_at_ms.map_or(Some(()), |at_ms| self.send(Change::Expire { at_ms }))
     }
@@ -162,7 +186,7 @@ impl Editor<'_> {
         owner: Option<&[u8]>,
         deliveries: Sequence<'_, Delivery>,
     ) -> Option<()> {
-        let releases = owner.is_none() && self.target.support.format == Format::Redis88;
+        let releases = owner.is_none() && self.target.support.format.is_since_8_8();
         deliveries.iter().try_for_each(|Delivery { id, at_ms, count }| {
             // XCLAIM drops the pending entry of a deleted message.
             require(stream.get(id).is_some() && i64::try_from(count).is_ok())?;

@@ -91,11 +91,9 @@ fn repair(batch: &[(u16, &Entry)], target: &mut Target) -> Result<u64> {
     }
     let mut count = 0;
     for (db, entry) in different {
-        let field_ms = match value_of(entry) {
-            ValueRef::ExpiringHash(hash) => hash.earliest().map(|(_, at_ms)| at_ms),
-            _ => None,
-        };
-        let mut deadlines = entry.expires_at_ms().into_iter().chain(field_ms);
+        let first_part = value_of(entry).deadlines().and_then(|it| it.iter().next());
+        let part_ms = first_part.map(|(_, at_ms)| at_ms as i64);
+        let mut deadlines = entry.expires_at_ms().into_iter().chain(part_ms);
         count += u64::from(!deadlines.any(|at_ms| target.may_expire(at_ms)));
         target.write(db, entry.key(), Some(entry))?;
     }
@@ -122,7 +120,7 @@ fn digest(payload: &[u8], hasher: &RandomState) -> Option<u64> {
         sum ^= match item {
             Item::String(text) => hasher.hash_one(("string", text)),
             Item::ListElement(element) => hasher.hash_one(("list", sum, element)),
-            Item::SetMember(member) => hasher.hash_one(("set", member)),
+            Item::SetMember(member, at_ms) => hasher.hash_one(("set", member, at_ms)),
             // Some encodings drop the sign of zero.
             Item::Scored(member, score) => {
                 hasher.hash_one(("zset", member, (score + 0.0).to_bits()))

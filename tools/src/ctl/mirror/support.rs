@@ -52,6 +52,7 @@ impl Support {
         }
         let format = match has_field_ttls {
             true if info.text("valkey_version").is_ok() && !has_bloom => Format::Valkey9,
+            true if has("SPEXPIREAT")? => Format::Redis812,
             true if has("XNACK")? => Format::Redis88,
             true => Format::Redis74,
             false if has("WAITAOF")? => Format::Redis72,
@@ -90,10 +91,9 @@ impl Support {
             ValueRef::Extension(it) if !self.type_ids.contains(&it.kind().id) => {
                 (feature_of(it.kind()), false)
             }
-            ValueRef::ExpiringHash(it) if it.earliest().is_some() && !self.has_field_ttls => {
-                ("hash field TTLs", is_covered)
-            }
-            _ => return Ok(is_covered),
+            value if self.format.keeps_deadlines_of(value) => return Ok(is_covered),
+            ValueRef::ExpiringSet(_) => ("set member TTLs", is_covered),
+            _ => ("hash field TTLs", is_covered),
         };
         if self.reported.insert(feature) || !self.skips_unsupported {
             let key = entry.key().escape_ascii();

@@ -109,7 +109,7 @@ fn write_rdb<'e>(
     mut file: impl Write,
 ) -> Result<()> {
     let (now_ms, mut cold) = (time::now_ms(), Vec::new());
-    let mut writer = FileWriter::new(Format::Redis88, now_ms, Contents::default());
+    let mut writer = FileWriter::new(Format::Redis812, now_ms, Contents::default());
     if let Some(records) = libraries {
         writer.add_libraries(records);
     }

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 
 use engine::limits::STRING_BYTES_CEILING;
-use engine::settings::Policy;
+use engine::settings::{IdempotenceBounds, Policy};
 
 use super::Change::{Always, If};
 use super::Set::{Bytes, Text};
@@ -41,6 +41,7 @@ pub(crate) static TOPICS: &[(&str, &[Setting])] = &[
     ("Latency and monitoring", MONITORING),
     ("Command logs", COMMAND_LOGS),
     ("Packed forms of values", PACKED),
+    ("Idempotent ids of streams", IDEMPOTENCE),
     ("Archive", super::archive_rows::ARCHIVE),
 ];
 
@@ -423,7 +424,8 @@ static MONITORING: &[Setting] = &[
     Setting::new(
         "event-stream-classes",
         "LETTERS",
-        "Classes of keyspace events that are appended to streams, such as x or A",
+        "Classes of keyspace events that are appended to streams, such as x or A; \
+         with S, events name their fields and members",
         |c| c.event_streams.classes.to_string(),
         Text(|c, v| put(&mut c.event_streams.classes, super::values::streamed_classes(v))),
     )
@@ -562,6 +564,31 @@ static PACKED: &[Setting] = &[
         stream_node_max_bytes,
         bytes "Maximum size of a stream node; 0: 64 KiB"
     ),
+];
+
+static IDEMPOTENCE: &[Setting] = &[
+    Setting::new(
+        "stream-idmp-duration",
+        "SECONDS",
+        "Time for which a stream keeps an idempotent id, unless XCFGSET says otherwise",
+        |c| c.idempotence.duration_s.to_string(),
+        Text(|c, v| {
+            let max = IdempotenceBounds::MAX.duration_s as i64;
+            put(&mut c.idempotence.duration_s, number(v, 1, max))
+        }),
+    )
+    .changes_everywhere(),
+    Setting::new(
+        "stream-idmp-maxsize",
+        "COUNT",
+        "Idempotent ids that a stream keeps for each producer, unless XCFGSET says otherwise",
+        |c| c.idempotence.len_max.to_string(),
+        Text(|c, v| {
+            let max = IdempotenceBounds::MAX.len_max as i64;
+            put(&mut c.idempotence.len_max, number(v, 1, max))
+        }),
+    )
+    .changes_everywhere(),
 ];
 
 fn policy(value: &str) -> Result<Policy, SetError> {

@@ -115,13 +115,14 @@ pub(super) fn percentiles(text: &str) -> Result<Vec<f64>, SetError> {
 
 pub(super) fn classes(letters: &str) -> Result<Classes, String> {
     Classes::parse(letters.as_bytes())
-        .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
+        .ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.".into())
 }
 
-/// Drops `K` and `E`, so that a value of `notify-keyspace-events` can be copied.
+/// Drops `K` and `E`, and reads `T`, `I` and `V` as `S`, so that a value of
+/// `notify-keyspace-events` can be copied.
 pub(super) fn streamed_classes(letters: &str) -> Result<Classes, String> {
     if letters.contains('m') {
         return Err("Key misses (m) cannot be streamed, since reads write nothing".into());
     }
-    classes(&letters.replace(['K', 'E'], ""))
+    classes(&letters.replace(['K', 'E'], "").replace(['T', 'I', 'V'], "S"))
 }

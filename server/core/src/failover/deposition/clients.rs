@@ -239,7 +239,8 @@ impl FrozenClient {
         let is_refusal = |reply: &[u8]| {
             [READ_ONLY, IN_DOUBT].iter().any(|text| reply[1..].starts_with(text.as_bytes()))
         };
-        let reply_count = done.iter().filter(|it| it.number > self.answered && !it.is_muted).count();
+        let reply_count =
+            done.iter().filter(|it| it.number > self.answered && !it.is_muted).count();
         if !connection.replies.keep_first(reply_count, is_refusal) {
             return Err(DoubtCause::Withheld);
         }

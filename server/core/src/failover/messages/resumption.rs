@@ -16,11 +16,12 @@ use crate::core::Core;
 use crate::mesh::message_log::{MessageLogStep, Missed};
 use crate::metrics::counters::Counter;
 use crate::pubsub::deliver::{encode, write_publication};
+use crate::pubsub::notify::CHANNEL_PREFIXES;
 use crate::routes::tunnel::upstream::count_lost_subscriber;
 
 /// Whether a subscription may match the channel of a keyspace notification.
 fn may_match_events(kind: Kind, name: &[u8]) -> bool {
-    [b"__keyspace@", b"__keyevent@"].into_iter().any(|prefix| match kind {
+    CHANNEL_PREFIXES.into_iter().any(|prefix| match kind {
         Kind::Channel => name.starts_with(prefix),
         Kind::Pattern => {
             let literal = &name[..glob::literal_len(name)];

@@ -185,7 +185,7 @@ fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -
         SessionChange::LibraryName(args.at(4).to_vec()),
         SessionChange::LibraryVersion(args.at(5).to_vec()),
         SessionChange::Scope(scope),
-        SessionChange::EventClasses(Classes(digits.and_then(parse_i64).unwrap_or(0) as u16)),
+        SessionChange::EventClasses(Classes(digits.and_then(parse_i64).unwrap_or(0) as u32)),
     ];
     let flags = [
         (SessionFlag::NoEvict, b'e'),

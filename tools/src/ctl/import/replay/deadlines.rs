@@ -1,7 +1,7 @@
 //! Defers expiry at the target while older commands remain to be replayed (ADR 46).
 //!
 //! Only the source lets keys expire, by its DEL. At the target, the deadline of a key before the
-//! horizon and that of any field lie `SHIFT_MS` later, until they are released.
+//! horizon and that of any field or member lie `SHIFT_MS` later, until they are released.
 //!
 //! Invariant: if a key has a deadline at the target, `keys` has the true one. An entry may outlive
 //! its deadline, so it is applied with XX.
@@ -21,12 +21,17 @@ use super::target::Target;
 const SHIFT_MS: i64 = 1 << 45;
 const FIELDS_PER_CALL: usize = 256;
 
-/// Conditions such as GT decide a field's deadline, so only the target knows it.
+/// Conditions such as GT decide the deadline of a field or member, so only the target knows it.
 const RELEASE_FIELDS: &str = "\
-if redis.call('TYPE', KEYS[1]).ok ~= 'hash' then return end
+local kind = redis.call('TYPE', KEYS[1]).ok
+local letter = ({hash = 'H', set = 'S'})[kind]
+local keyword = ({hash = 'FIELDS', set = 'MEMBERS'})[kind]
+if not letter then return end
 for i = 2, #ARGV do
-  local at = redis.call('HPEXPIRETIME', KEYS[1], 'FIELDS', 1, ARGV[i])[1] - ARGV[1]
-  if at > 0 then redis.call('HPEXPIREAT', KEYS[1], ('%.0f'):format(at), 'FIELDS', 1, ARGV[i]) end
+  local at = redis.call(letter .. 'PEXPIRETIME', KEYS[1], keyword, 1, ARGV[i])[1] - ARGV[1]
+  if at > 0 then
+    redis.call(letter .. 'PEXPIREAT', KEYS[1], ('%.0f'):format(at), keyword, 1, ARGV[i])
+  end
 end";
 
 type Name = Box<[u8]>;
@@ -144,6 +149,14 @@ impl Database {
     pub(super) fn forget(&mut self, key: &[u8]) {
         self.keys.remove(key);
         self.fields.remove(key);
+    }
+
+    /// A member takes its deadline to another set.
+    pub(crate) fn move_member(&mut self, from: &[u8], to: &[u8], member: &[u8]) {
+        if self.fields.get(from).is_some_and(|held| held.contains(member)) {
+            self.forget_fields(from, &[member]);
+            self.fields.entry(to.into()).or_default().insert(member.into());
+        }
     }
 
     pub(crate) fn forget_fields(&mut self, key: &[u8], names: &[&[u8]]) {

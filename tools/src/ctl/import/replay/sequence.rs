@@ -12,9 +12,8 @@ use engine::rdb_file::aof;
 
 use super::target::describe;
 
-/// XIDMPRECORD sets idempotent ids and BLESS prevents eviction. No command of Quoring does either.
-const IGNORED: [&str; 7] =
-    ["PING", "REPLCONF", "PUBLISH", "SPUBLISH", "SCRIPT", "XIDMPRECORD", "BLESS"];
+/// These change no data. BLESS prevents eviction, which no command of Quoring does.
+const IGNORED: [&str; 6] = ["PING", "REPLCONF", "PUBLISH", "SPUBLISH", "SCRIPT", "BLESS"];
 
 #[derive(Default)]
 pub(crate) struct Sequence {
