@@ -104,6 +104,13 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
+/// The bytes that [`put_varint`] appends.
+#[inline]
+pub(crate) fn varint_bytes(value: u64) -> impl Iterator<Item = u8> {
+    let rests = std::iter::successors(Some(value), |rest| Some(rest >> 7).filter(|it| *it > 0));
+    rests.map(|rest| if rest < 0x80 { rest as u8 } else { rest as u8 | 0x80 })
+}
+
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

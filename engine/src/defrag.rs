@@ -155,6 +155,25 @@ impl Defrag {
         self.each(deque.len(), |defrag, at| visit(&mut deque[at], defrag))
     }
 
+    /// Moves a vector's buffer, and visits its items.
+    pub(crate) fn vector<T>(
+        &mut self,
+        items: &mut Vec<T>,
+        mut visit: impl FnMut(&mut T, &mut Defrag) -> bool,
+    ) -> bool {
+        if self.path.is_empty() {
+            self.buffer(items);
+        }
+        self.each(items.len(), |defrag, at| visit(&mut items[at], defrag))
+    }
+
+    /// Moves a slice unless it is shared, since a copy would then double it.
+    pub(crate) fn unshared_slice<T: Clone>(&mut self, arc: &mut Arc<[T]>) {
+        if Arc::strong_count(arc) == 1 && self.selects_arc(arc) {
+            *arc = Arc::from(&**arc);
+        }
+    }
+
     /// Moves an `Arc` and returns its contents, unless it is shared.
     pub(crate) fn unshared<'a, T: Default>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
         // SAFETY: the value is the end of the allocation, after the counts.
@@ -184,10 +203,7 @@ impl<T: Relocate> Relocate for Box<T> {
 
 impl<T: Relocate> Relocate for Vec<T> {
     fn relocate(&mut self, defrag: &mut Defrag) -> bool {
-        if defrag.path.is_empty() {
-            defrag.buffer(self);
-        }
-        defrag.each(self.len(), |defrag, at| self[at].relocate(defrag))
+        defrag.vector(self, T::relocate)
     }
 }
 

@@ -44,6 +44,14 @@ pub(crate) const TIMEOUT_NOT_A_FLOAT: CommandError =
     CommandError::new("ERR timeout is not a float or out of range");
 pub(crate) const TIMEOUT_NEGATIVE: CommandError = CommandError::new("ERR timeout is negative");
 
+#[cold]
+pub(crate) fn version_not_raised(version: u16) -> CommandError {
+    CommandError::from_text(format!(
+        "ERR this needs version {version} of the cluster: upgrade all nodes, then run quoring-ctl \
+         raise-version"
+    ))
+}
+
 /// `name` as the client gave it, in lower case; a subcommand as `parent|sub`.
 pub fn wrong_arity(name: &str) -> CommandError {
     CommandError::from_text(format!("ERR wrong number of arguments for '{name}' command"))

@@ -213,6 +213,24 @@ pub(crate) const TOP_K_MAX: u64 = 1_000_000;
 /// A query sorts up to six centroids for each unit of compression: about 50 ms for all.
 pub(crate) const T_DIGEST_COMPRESSION_MAX: u64 = 100_000;
 
+/// A read of an array takes a step for each index, and one for so many bytes of an element. The
+/// steps that take as long as one element of a collection follow.
+pub(crate) const ARRAY_STEP_BYTES: usize = 32;
+pub(crate) const ARRAY_STEPS_PER_ELEMENT: usize = 8;
+
+/// Removing a page of an array takes as long as this many elements of a collection.
+pub(crate) const ARRAY_PART_ELEMENTS: usize = 4;
+
+/// The states of all regular expressions of one ARGREP, with their repetitions expanded: about
+/// 5 MiB, compiled in 20 ms.
+pub(crate) const REGEX_STATES_MAX: usize = 200_000;
+
+/// Groups, and repetitions, that are nested in each other. The compiler recurses.
+pub(crate) const REGEX_DEPTH_MAX: usize = 50;
+
+/// The automaton that one expression builds while it matches. 250 of them take 64 MiB at most.
+pub(crate) const REGEX_CACHE_BYTES_MAX: usize = 256 * 1024;
+
 /// Looking up a member in so many sets counts as one element of a large command.
 pub(crate) const LOOKUPS_PER_ELEMENT: usize = 8;
 

@@ -103,6 +103,16 @@ impl<'a> Reply<'a> {
         self.head(b':', value as i64);
     }
 
+    /// Beyond the range of an integer, it is a big number in RESP3 and a bulk string in RESP2.
+    #[inline]
+    pub(crate) fn unsigned(&mut self, value: u64) {
+        match i64::try_from(value) {
+            Ok(value) => self.integer(value),
+            Err(_) if self.is_resp3() => self.raw(format!("({value}\r\n").as_bytes()),
+            Err(_) => self.bulk(value.to_string().as_bytes()),
+        }
+    }
+
     /// An integer 0 or 1 in both protocols, as most commands answer.
     pub fn flag(&mut self, value: bool) {
         self.raw(if value { b":1\r\n" } else { b":0\r\n" });

@@ -249,4 +249,46 @@ class Series(timeseries.Series):
         return module_value("TSDB-TYPE", 9, self.items())
 
 
-TYPES = dict(enumerate([Document, Filter, Suggestions, Cuckoo, CountMin, TopK, TDigest, Series], 1))
+def string(text: bytes) -> bytes:
+    if re.fullmatch(rb"0|-?[1-9]\d{0,9}", text) and -(1 << 31) <= (number := int(text)) < 1 << 31:
+        size = next(it for it in range(3) if -128 <= number >> 8 * ((1 << it) - 1) < 128)
+        return bytes([0xC0 + size]) + number.to_bytes(1 << size, "little", signed=True)
+    return count(len(text)) + text
+
+
+def tagged_element(text: bytes) -> bytes:
+    if re.fullmatch(rb"0|-?[1-9]\d*", text) and -(1 << 61) <= int(text) < 1 << 61:
+        return b"\1" + struct.pack("<q", int(text))
+    if re.fullmatch(rb"-?\d+\.\d+", text) and repr(float(text)).encode() == text:
+        if (raw := struct.pack("<d", float(text)))[0] % 4 == 0:
+            return b"\2" + raw
+    return (b"\3" if len(text) <= 7 else b"\0") + string(text)
+
+
+class Array:
+    def __init__(self) -> None:
+        self.elements: dict[int, bytes] = {}
+        self.cursor = 0
+
+    def edit(self, data: Any) -> None:
+        number, index = data.take("Bv")
+        match number:
+            case 1 | 2:
+                values = [value for (value,) in data.rows("b")]
+                self.elements.update(enumerate(values, index))
+                self.cursor = index + len(values) if number == 2 else self.cursor
+            case 3:
+                last = index + data.one("v")
+                for deleted in [it for it in self.elements if index <= it <= last]:
+                    del self.elements[deleted]
+            case 4:
+                self.cursor = index
+
+    def rdb(self) -> bytes:
+        cursor = b"\1" + count(self.cursor - 1) if self.cursor else b"\0"
+        elements = (count(at) + tagged_element(it) for at, it in sorted(self.elements.items()))
+        return count(len(self.elements)) + cursor + b"".join(elements)
+
+
+KINDS = [Document, Filter, Suggestions, Cuckoo, CountMin, TopK, TDigest, Series, Array]
+TYPES = dict(enumerate(KINDS, 1))

@@ -6,8 +6,8 @@
 //!   with [`set_store`], `deadlines`, [`stream`].
 //! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
 //!   `vector`. Built on sorted sets: [`geo`].
-//! - The extension types: `json`, [`series`], `bloom`, `sketch` and `suggestions`. `search`: the FT
-//!   commands that hold all shards. `modules`: MODULE LIST.
+//! - The extension types: `array`, `json`, [`series`], `bloom`, `sketch` and `suggestions`.
+//!   `search`: the FT commands that hold all shards. `modules`: MODULE LIST.
 //! - `needs`: the values on disk that a command requires.
 //! - [`events`]: keyspace events and tracked reads of a command.
 //! - [`dump`], [`migrate`], [`export`]: values to and from other servers.
@@ -16,6 +16,7 @@
 //! - Shared helpers: [`parse`], [`scan`], [`glob`], [`random`].
 //! - `testing`: a test fixture that runs commands and verifies the replay of their effects.
 
+mod array;
 pub mod bitfield;
 pub mod bitmap;
 mod bloom;

@@ -34,11 +34,9 @@ impl Module {
 
     /// A module may have several groups of commands.
     fn by_group() -> impl Iterator<Item = Module> {
-        let of_types = TYPES.iter().map(|kind| Module {
-            name: kind.module.0,
-            version: kind.module.1,
-            category: kind.category,
-            group: kind.group,
+        let of_types = TYPES.iter().filter_map(|kind| {
+            let (name, version) = kind.module?;
+            Some(Module { name, version, category: kind.category, group: kind.group })
         });
         of_types.chain([SEARCH])
     }

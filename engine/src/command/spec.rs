@@ -97,6 +97,7 @@ pub mod category {
     pub const SCRIPTING: u32 = 1 << 12;
     pub const DANGEROUS: u32 = 1 << 13;
     pub const ADMIN: u32 = 1 << 14;
+    pub const ARRAY: u32 = 1 << 15;
 
     pub const NAMES: &[(u32, &str)] = &[
         (KEYSPACE, "keyspace"),
@@ -114,6 +115,7 @@ pub mod category {
         (SCRIPTING, "scripting"),
         (DANGEROUS, "dangerous"),
         (ADMIN, "admin"),
+        (ARRAY, "array"),
     ];
 }
 

@@ -36,6 +36,7 @@ pub struct Fixture {
     pub settings: Settings,
     pub protocol: Protocol,
     pub db: u16,
+    pub bound: call::WorkBound,
     now_ms: i64,
     rng: Rng,
     /// Shard and payload of the last entries.
@@ -57,6 +58,7 @@ impl Fixture {
             settings: Settings::default(),
             protocol: Protocol::Resp2,
             db: 0,
+            bound: call::WorkBound::NONE,
             now_ms: START_MS,
             rng: Rng::new(1),
             entries: Vec::new(),
@@ -187,7 +189,7 @@ impl Fixture {
             reply: Reply::new(&mut out, self.protocol),
             rng: &mut self.rng,
             block: None,
-            bound: call::WorkBound::NONE,
+            bound: self.bound,
         };
         call::run(handler, !spec.has(WRITE), &mut call);
         Some(out)

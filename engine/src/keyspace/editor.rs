@@ -99,6 +99,9 @@ impl Space<'_> {
         missing: Missing,
         change: impl FnOnce(&mut Editor<'_, '_>) -> Result<R, CommandError>,
     ) -> Result<Option<R>, CommandError> {
+        if missing == Missing::Create {
+            self.require_version(key, kind.cluster_version())?;
+        }
         self.open_editor(key, kind, missing, change)
     }
 

@@ -67,8 +67,16 @@ impl Space<'_> {
         self.settings.entry.check_copied(shard.effects.len(), key.len() + bytes + 2 * EFFECT_BYTES)
     }
 
-    /// As [`Space::check_room`] for a whole value.
+    /// Fails if the key's shard may not yet log a format of this cluster version.
+    #[inline]
+    pub(crate) fn require_version(&mut self, key: &[u8], version: u16) -> CommandResult {
+        let is_allowed = version <= 1 || version <= self.shards.of_key(key).0.cluster_version;
+        if is_allowed { Ok(()) } else { Err(crate::error::version_not_raised(version)) }
+    }
+
+    /// As [`Space::check_room`] for a whole value, with [`Space::require_version`] for its type.
     pub(crate) fn check_room_for(&mut self, key: &[u8], value: ValueRef<'_>) -> CommandResult {
+        self.require_version(key, value.cluster_version())?;
         let small_bytes = self.settings.entry.copied_bytes_max / 2;
         // The quick estimate is many times too high, so a refusal needs the measured size.
         self.check_room(key, image::bytes_max(value, small_bytes))
@@ -92,6 +100,8 @@ impl Space<'_> {
         let (shard, hash) = self.shard_of(from);
         let value = shard.table(db).get(hash, from).map(Entry::try_value).transpose()?;
         let bytes = value.map_or(0, |value| image::bytes_max(value, small_bytes));
+        let version = value.map_or(1, ValueRef::cluster_version);
+        self.require_version(key, version)?;
         self.check_room(key, bytes)
     }
 

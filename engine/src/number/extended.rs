@@ -43,6 +43,26 @@ impl Extended {
     pub const MAX: Extended =
         Finite { negative: false, mantissa: u64::MAX, exponent: MAGNITUDE_MAX - 64 };
 
+    pub(crate) fn of_integer(integer: i64) -> Extended {
+        round(integer < 0, integer.unsigned_abs().into(), 0)
+    }
+
+    /// The double must be finite.
+    pub(crate) fn of_double_bits(bits: u64) -> Extended {
+        let (fraction, exponent) = (bits % (1 << 52), (bits >> 52 & 0x7ff) as i32);
+        let mantissa = fraction | u64::from(exponent > 0) << 52;
+        round(bits >> 63 == 1, mantissa.into(), exponent.max(1) - 1075)
+    }
+
+    /// The integer part, if the number is in the range of an `i64`.
+    pub(crate) fn truncated(self) -> Option<i64> {
+        let [min, max] = [i64::MIN, i64::MAX].map(|it| Extended::of_integer(it).sort_key());
+        let (negative, mantissa, exponent) =
+            (min..=max).contains(&self.sort_key()).then(|| self.parts())?;
+        let magnitude = mantissa.unbounded_shr(exponent.unsigned_abs()).cast_signed();
+        Some(if negative { magnitude.wrapping_neg() } else { magnitude })
+    }
+
     pub(crate) fn negated(mut self) -> Extended {
         let (Finite { negative, .. } | Infinite { negative }) = &mut self;
         *negative = !*negative;
@@ -108,6 +128,50 @@ impl Extended {
         };
         let rounded = round(negative, sum, base);
         rounded.is_finite().then_some(rounded)
+    }
+
+    /// As [`Extended::plus`], with infinite operands and sums. `None` for opposite infinities.
+    pub(crate) fn plus_with_infinity(self, other: Extended) -> Option<Extended> {
+        match (self, other) {
+            (Infinite { .. }, Infinite { .. }) => (self == other).then_some(self),
+            (infinite @ Infinite { .. }, _) | (_, infinite @ Infinite { .. }) => Some(infinite),
+            (Finite { negative, .. }, _) => self.plus(other).or(Some(Infinite { negative })),
+        }
+    }
+
+    /// Formats like `%.17Lg`: 17 significant digits at most, and an exponent where C uses one.
+    pub(crate) fn print_significant(self) -> String {
+        const DIGITS: usize = 17;
+        let Finite { negative, mantissa, exponent } = self else { return self.print() };
+        let sign = if negative { "-" } else { "" };
+        if mantissa == 0 {
+            return format!("{sign}0");
+        }
+        // Halving is multiplying by 5 and moving the point.
+        let mut exact = Natural::from(u128::from(mantissa));
+        let halvings = exponent.min(0).unsigned_abs();
+        exact.shift_left(exponent.max(0).unsigned_abs());
+        (0..halvings / 13).for_each(|_| exact.multiply_add(5_u32.pow(13), 0));
+        exact.multiply_add(5_u32.pow(halvings % 13), 0);
+        let exact = exact.to_decimal();
+        let (kept, cut) = exact.split_at(exact.len().min(DIGITS));
+        let kept = kept.bytes().fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0'));
+        let rounds_up = match cut.trim_end_matches('0').cmp("5") {
+            Ordering::Equal => kept % 2 == 1,
+            order => order.is_gt(),
+        };
+        let digits = (kept + u64::from(rounds_up)).to_string();
+        let power = (digits.len() + cut.len()) as i32 - 1 - halvings as i32;
+        let trimmed = |text: String| text.trim_end_matches('0').trim_end_matches('.').to_owned();
+        let magnitude = match power {
+            -4..0 => trimmed(format!("0.{}{digits}", "0".repeat((-power - 1) as usize))),
+            0..17 => {
+                let (whole, fraction) = digits.split_at(power as usize + 1);
+                trimmed(format!("{whole}.{fraction}"))
+            }
+            _ => format!("{}e{power:+03}", trimmed(format!("{}.{}", &digits[..1], &digits[1..]))),
+        };
+        format!("{sign}{magnitude}")
     }
 
     /// Formats like `%.17Lf`, without trailing zeros. Never prints `-0`.

@@ -1,6 +1,6 @@
 //! Text to number and back, as Redis reads and prints them.
 //!
-//! - [`extended`]: the long doubles of INCRBYFLOAT.
+//! - [`extended`]: the long doubles of INCRBYFLOAT and AROP.
 
 pub mod extended;
 

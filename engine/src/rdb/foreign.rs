@@ -3,7 +3,7 @@
 
 use super::input::Input;
 use super::walk::read_counted;
-use super::{Encoding, REDIS_8_8, REDIS_8_12, RdbError, Result, VALKEY_9, kind};
+use super::{Encoding, REDIS_8_12, RdbError, Result, VALKEY_9, kind};
 use crate::limits::STRING_BYTES_MAX;
 
 /// Opcodes of Redis that may precede a type byte.
@@ -21,7 +21,6 @@ pub fn skip_value(input: &mut Input<'_>, encoding: Encoding) -> Result<Option<&'
                 |input: &mut Input<'_>| string(input).and_then(|()| read_counted(input, field));
             (read_counted(input, path), "a Path Hash")
         }
-        kind::ARRAY if encoding.is_since(REDIS_8_8) => (skip_array(input), "an array"),
         _ if !encoding.is_since(REDIS_8_12) => return Ok(None),
         kind::RATE_LIMITER => (input.length().map(drop), "a rate limiter"),
         kind::BITMAP if input.clone().length()? > STRING_BYTES_MAX as u64 => {
@@ -55,19 +54,4 @@ fn skip_metadata(input: &mut Input<'_>) -> Result<()> {
             _ => return Err(RdbError::Malformed("metadata of a key")),
         }
     }
-}
-
-fn skip_array(input: &mut Input<'_>) -> Result<()> {
-    let (count, has_insert_position) = (input.length()?, input.length()? != 0);
-    if has_insert_position {
-        input.length()?;
-    }
-    (0..count).try_for_each(|_| {
-        let (_index, tag) = (input.length()?, input.length()?);
-        match tag {
-            0 | 3 => input.skip_string().map(drop),
-            1 | 2 => input.take(8).map(drop),
-            _ => Err(RdbError::Malformed("element of an array")),
-        }
-    })
 }

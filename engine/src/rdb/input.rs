@@ -96,7 +96,7 @@ impl<'a> Input<'a> {
     }
 
     /// Skips a string without expanding or checking it. Returns its length.
-    pub(super) fn skip_string(&mut self) -> Result<u64> {
+    pub(crate) fn skip_string(&mut self) -> Result<u64> {
         if !self.skip(COMPRESSED) {
             return Ok(self.string()?.len() as u64);
         }

@@ -1,4 +1,4 @@
-//! Values of Redis modules: a 64-bit id, tagged items, and a zero.
+//! Values of Redis modules: a 64-bit id, tagged items, and a zero. An array lacks this frame.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::input::Input;
 use super::write::{Format, Output};
 use super::{RdbError, Result, kind, require};
-use crate::types::{Extension, TYPES, ValueType};
+use crate::types::{Extension, TYPES, ValueType, array};
 
 const END: u64 = 0;
 const SIGNED: u64 = 1;
@@ -27,6 +27,11 @@ const ERROR_CONTEXT: &str = "data of a module";
 pub struct ModuleReader<'i, 'a>(&'i mut Input<'a>);
 
 impl<'a> ModuleReader<'_, 'a> {
+    /// The input itself, for a type that belongs to no module.
+    pub(crate) fn untagged(&mut self) -> &mut Input<'a> {
+        self.0
+    }
+
     /// Redis stores signed integers the same way, in two's complement.
     pub fn unsigned(&mut self) -> Result<u64> {
         require(matches!(self.0.length()?, SIGNED | UNSIGNED), ERROR_CONTEXT)?;
@@ -48,6 +53,11 @@ impl<'a> ModuleReader<'_, 'a> {
 pub struct ModuleWriter<'o>(&'o mut Output, Option<&'o [u8]>);
 
 impl ModuleWriter<'_> {
+    /// The output itself, for a type that belongs to no module.
+    pub(crate) fn untagged(&mut self) -> &mut Output {
+        self.0
+    }
+
     /// Writes the value's key. It is empty outside a file.
     pub(crate) fn key(&mut self) {
         self.string(self.1.unwrap_or_default());
@@ -89,6 +99,9 @@ pub(crate) fn encode(value: &Extension) -> Vec<u8> {
 
 pub(super) fn write(out: &mut Output, key: Option<&[u8]>, value: &Extension) {
     let kind = value.kind();
+    if kind.module.is_none() {
+        return (kind.write_rdb)(value, &mut ModuleWriter(out, key));
+    }
     out.length(id_of(kind.name, kind.rdb_versions[0]));
     (kind.write_rdb)(value, &mut ModuleWriter(out, key));
     out.length(END);
@@ -100,6 +113,10 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Extension> {
     let (kind, version) = find(input.length()?).ok_or(RdbError::UnknownType(kind::MODULE))?;
     let value = (kind.read_rdb)(&mut ModuleReader(input), version)?;
     require(input.length()? == END, ERROR_CONTEXT).map(|()| value)
+}
+
+pub(super) fn read_array(input: &mut Input<'_>) -> Result<Extension> {
+    (array::TYPE.read_rdb)(&mut ModuleReader(input), 0)
 }
 
 /// A name and its words.

@@ -61,6 +61,7 @@ pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Resu
         }
         kind::STRING => visit(Item::String(&input.string()?)),
         kind::MODULE => visit(Item::Extension(&module::read(input)?)),
+        kind::ARRAY => visit(Item::Extension(&module::read_array(input)?)),
         kind::LIST => read_counted(input, |input| visit(Item::ListElement(&input.string()?))),
         kind::LIST_ZIPLIST => read_packed(input, Ziplist, list_element, visit),
         kind::LIST_ZIPLISTS => {

@@ -22,7 +22,7 @@ pub enum Format {
     /// Hash fields lose their deadlines.
     Redis72,
     Redis74,
-    /// The first format with idempotent ids, and with pending entries that have no owner.
+    /// The first format with arrays, idempotent ids, and pending entries that have no owner.
     Redis88,
     /// The only format in which members of sets keep their deadlines.
     Redis812,
@@ -38,7 +38,7 @@ impl Format {
                 Format::Redis88
             }
             ValueRef::ExpiringSet(_) if value.has_deadlines() => Format::Redis812,
-            _ if has_disputed_length(value) => Format::Redis88,
+            _ if has_disputed_length(value) || value.is_array() => Format::Redis88,
             _ if needs_newer_than_7_0(value) => Format::Redis74,
             _ => Format::Redis70,
         }
@@ -95,7 +95,7 @@ pub fn has_disputed_length(value: ValueRef<'_>) -> bool {
 fn dump_for_unknown_server(format: Format, value: ValueRef<'_>) -> Vec<u8> {
     let format = match value {
         ValueRef::ExpiringSet(_) if value.has_deadlines() => Format::Redis812,
-        _ if has_disputed_length(value) => Format::Redis88,
+        _ if has_disputed_length(value) || value.is_array() => Format::Redis88,
         _ => format,
     };
     dump_as(format, value)
@@ -200,6 +200,7 @@ impl Output {
             ValueRef::Stream(_) if self.format.is_since_8_8() => kind::STREAM_5,
             ValueRef::Stream(_) if self.format == Format::Redis70 => kind::STREAM_2,
             ValueRef::Stream(_) => kind::STREAM_3,
+            ValueRef::Extension(_) if value.is_array() => kind::ARRAY,
             ValueRef::Extension(_) => kind::MODULE,
         }
     }

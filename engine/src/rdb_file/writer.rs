@@ -33,6 +33,8 @@ pub struct Counts {
     pub without_idempotent_ids: u64,
     /// Keys that Redis can load only with a module.
     pub of_modules: u64,
+    /// Keys that only Redis 8.8 or later can load, whatever the format.
+    pub arrays: u64,
 }
 
 impl FileWriter {
@@ -78,6 +80,7 @@ impl FileWriter {
             ValueRef::Stream(stream) if !out.format.is_since_8_8() => {
                 counts.without_idempotent_ids += u64::from(stream.idempotence().is_some());
             }
+            ValueRef::Extension(_) if value.is_array() => counts.arrays += 1,
             ValueRef::Extension(_) => counts.of_modules += 1,
             strings!() | collections!() | expiring!() | ValueRef::Stream(_) => {}
         }

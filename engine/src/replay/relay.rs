@@ -63,6 +63,17 @@ pub fn is_readable(payload: &[u8]) -> bool {
     })
 }
 
+/// The least cluster version in which the values of a readable payload may be logged.
+pub fn required_version(payload: &[u8]) -> u16 {
+    let versions = Decoder::new(payload).flatten().filter_map(|effect| match effect.change {
+        Change::Extension { id, .. } | Change::Put { image: &[image::EXTENSION, id, ..], .. } => {
+            ValueType::by_id(id).map(ValueType::cluster_version)
+        }
+        _ => None,
+    });
+    versions.max().unwrap_or(1)
+}
+
 /// Queues invalidations for client-side caches.
 fn invalidate(shard: &mut Shard, payload: &[u8]) {
     for effect in Decoder::new(payload).flatten() {

@@ -1,12 +1,14 @@
-//! Extension types: the values that Redis provides through modules (ADR 80).
+//! Extension types: arrays, and the values that Redis provides through modules (ADR 80).
 //!
 //! A type is one folder and one row of [`TYPES`]. It changes only through *edits*: byte strings
 //! that the log carries and that only the type interprets. Its image is a sequence of edits. Undo
 //! and checkpoints keep copy-on-write snapshots.
 //!
 //! - `extension`: a value in memory. `value`: the value of any key.
-//! - `image`: whole images, and the pieces of a checkpoint. `bitmap`: copy-on-write pages.
+//! - `image`: whole images, and the pieces of a checkpoint.
+//! - `bitmap`, `tree`: copy-on-write pages, and a copy-on-write map.
 
+pub mod array;
 pub(crate) mod bitmap;
 pub mod bloom;
 mod extension;
@@ -17,6 +19,7 @@ pub mod sketch;
 pub mod suggestions;
 #[cfg(test)]
 mod tests;
+mod tree;
 pub(crate) mod value;
 
 pub use extension::{Extension, Object};
@@ -34,7 +37,12 @@ pub static TYPES: &[&ValueType] = &[
     &sketch::top_k::TYPE,
     &sketch::t_digest::TYPE,
     &series::TYPE,
+    &array::TYPE,
 ];
+
+/// The types from this id on are not in the previous release, and need this cluster version.
+const FIRST_UNRELEASED_ID: u8 = 9;
+const UNRELEASED_VERSION: u16 = 12;
 
 /// The edits that rebuild a value. The iterator owns a snapshot.
 pub type Edits = Box<dyn Iterator<Item = Vec<u8>> + Send>;
@@ -46,10 +54,10 @@ pub type SendCommand<'s> = &'s mut dyn FnMut(&[&[u8]]);
 pub struct ValueType {
     /// Identifies the type in logs and checkpoints. Never reused.
     pub id: u8,
-    /// The nine characters that TYPE reports and that RDB files store.
+    /// What TYPE reports. RDB files store the nine characters of a module's type.
     pub name: &'static str,
-    /// The name and version in MODULE LIST.
-    pub module: (&'static str, u32),
+    /// The name and version in MODULE LIST. Arrays have none, since Redis has them built in.
+    pub module: Option<(&'static str, u32)>,
     /// The ACL category of all its commands.
     pub category: &'static str,
     /// The group of all its commands in the command table.
@@ -77,6 +85,11 @@ pub struct ValueType {
 impl ValueType {
     pub fn by_id(id: u8) -> Option<&'static ValueType> {
         TYPES.iter().copied().find(|kind| kind.id == id)
+    }
+
+    /// The least cluster version in which a value of this type may be logged.
+    pub fn cluster_version(&self) -> u16 {
+        if self.id >= FIRST_UNRELEASED_ID { UNRELEASED_VERSION } else { 1 }
     }
 
     /// The type's name in the change feed and in messages of tools.

@@ -81,7 +81,7 @@ fn rows_are_distinct_and_their_samples_cover_every_write() {
         let (mut fixture, sample) = (Fixture::new(1), Sample(kind.name, kind.samples));
         let mut lines: Vec<_> = (0..9).flat_map(|number| sample.round(number)).collect();
         lines.retain(|line| fixture.logged_bytes(line) > 0);
-        assert_eq!(kind.name.len(), 9);
+        assert!(kind.module.is_none() || kind.name.len() == 9);
         for spec in crate::command::table::of_group(kind.group) {
             let is_used = |line: &String| words(line)[0].eq_ignore_ascii_case(spec.name.as_bytes());
             assert_eq!(lines.iter().any(is_used), spec.has(WRITE), "{spec:?}");

@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use crate::args::Args;
 use crate::defrag::{Defrag, Relocate};
-use crate::types::Extension;
+use crate::types::{Extension, array};
 use crate::value::{
     ExpiringHash, ExpiringSet, Hash, HashRef, List, LiveMembers, Set, Stream, Text, ZSet,
 };
@@ -72,6 +72,16 @@ impl<'a> ValueRef<'a> {
             ValueRef::Extension(value) => value.is(&crate::types::series::TYPE),
             strings!() | collections!() => false,
         }
+    }
+
+    /// The least cluster version in which the value may be logged.
+    pub(crate) fn cluster_version(self) -> u16 {
+        if let ValueRef::Extension(value) = self { value.kind().cluster_version() } else { 1 }
+    }
+
+    /// Redis has these in a type of its own, although they are an extension type here.
+    pub(crate) fn is_array(self) -> bool {
+        matches!(self, ValueRef::Extension(value) if value.is(&array::TYPE))
     }
 
     /// The uncompressed memory size, as an estimate of the work to write or copy the value.
@@ -325,6 +335,7 @@ pub(crate) fn encoding_of(value: ValueRef<'_>) -> &'static str {
         ValueRef::ExpiringSet(set) => set.encoding(),
         ValueRef::ZSet(zset) => zset.encoding(),
         ValueRef::Stream(_) => "stream",
+        ValueRef::Extension(_) if value.is_array() => "sliced-array",
         ValueRef::Extension(_) => "raw",
         strings!() => string_encoding(value).unwrap_or("raw"),
     }

@@ -43,6 +43,16 @@ pub static KNOWN: &[KnownDifference] = &[
         },
     },
     KnownDifference {
+        versions: ((8, 8), NEVER),
+        why: "ARINFO: the figures after the number of slices depend on an array's history in Redis",
+        applies: |words, redis, ours| {
+            let (redis, ours) = (redis.items(), ours.items());
+            name(words) == "arinfo"
+                && redis.len() == ours.len()
+                && redis.get(..8).is_some_and(|start| ours.starts_with(start))
+        },
+    },
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "BITCOUNT takes a start without an end, as in Valkey",
         applies: |words, _, _| name(words) == "bitcount" && words.len() == 3,

@@ -53,12 +53,16 @@ fn queries_for(kind: &Node, key: &[u8], scope: Scope) -> Vec<Words> {
         Some(b"set") => words!["SMEMBERS", key],
         Some(b"zset") => words!["ZRANGE", key, "0", "-1", "WITHSCORES"],
         Some(b"stream") => words!["XRANGE", key, "-", "+"],
+        Some(b"array") => words!["ARSCAN", key, "0", "18446744073709551614"],
         _ => words!["GET", key],
     };
     let mut queries =
         vec![words!["TYPE", key], words!["PTTL", key], words!["PEXPIRETIME", key], content];
     if kind.text() == Some(b"stream") {
         queries.push(words!["XPENDING", key, "g", "-", "+", "1000"]);
+    }
+    if kind.text() == Some(b"array") {
+        queries.push(words!["ARNEXT", key]);
     }
     if scope == Scope::Whole {
         queries.push(words!["OBJECT", "ENCODING", key]);

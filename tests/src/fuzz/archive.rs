@@ -101,6 +101,7 @@ fn run_standby(store: &MemoryStore, random: &mut Random) -> Option<Vec<Digest>> 
             shard: it.id(),
             progress: it.upstream.as_deref().and_then(Progress::decode).unwrap_or_default(),
             has_keys: it.key_count() > 0,
+            cluster_version: it.cluster_version,
         };
         let states: Vec<_> = shards.held().map(state).collect();
         let is_loading = states.iter().any(|it| it.progress.is_loading());

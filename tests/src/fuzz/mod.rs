@@ -5,7 +5,7 @@
 //! - [`acl`]: ACL rules. [`aof`]: append-only files. [`archive`]: objects of an archive.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
 //! - [`bloom`]: dumps of Bloom filters. [`json`]: JSON text, paths, edits and dumps.
-//! - [`sketches`]: commands, dumps and edits of sketches and time series.
+//! - [`sketches`]: commands, dumps and edits of sketches, time series and arrays.
 //! - [`script`]: sources of scripts, payloads of libraries, and input of their codecs.
 //! - [`tokens`]: JWTs, key sets, IAM tokens and the issuers' file.
 //! - [`links`]: peer input. [`http`]: the metrics port. [`replies`]: of other servers.
@@ -53,6 +53,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "acl", case: acl::case },
     Fuzzer { name: "aof", case: aof::case },
     Fuzzer { name: "archive", case: archive::case },
+    Fuzzer { name: "arrays", case: sketches::array_case },
     Fuzzer { name: "bloom", case: bloom::case },
     Fuzzer { name: "certificates", case: certificates::case },
     Fuzzer { name: "encryption", case: encryption::case },

@@ -1,4 +1,4 @@
-//! Fuzzes sketches and time series with odd arguments, dumps and edits.
+//! Fuzzes sketches, time series and arrays with odd arguments, dumps and edits.
 //!
 //! Reads and failed commands change nothing. Every value replays from its logged effects, and
 //! survives a dump. Decoders allocate little, whatever sizes their input claims.
@@ -9,7 +9,7 @@ use engine::command::testing::Fixture;
 use engine::keyspace::ValueRef;
 use engine::rdb;
 use engine::types::sketch::{count_min, cuckoo, t_digest, top_k};
-use engine::types::{Extension, ValueType, series};
+use engine::types::{Extension, ValueType, array, series};
 
 use super::memory::within;
 use super::rdb::damage;
@@ -20,6 +20,9 @@ const WORDS: &str = "k k 1 1 2 0 -1 0.5 300 4294967295 9223372036854775807 -9223
                      1e308 -1e308 5e-324 inf nan  ITEMS CAPACITY EXPANSION WEIGHTS COMPRESSION";
 const SERIES_WORDS: &str = "d - + 0 1 7 300 300 9223372036854775807 -1 1e308 nan  LATEST COUNT \
                             RETENTION LABELS TIMESTAMP IGNORE BLOCK FILTER a=b FILTER_BY_TS";
+const ARRAY_WORDS: &str = "0 0 1 7 300 18446744073709551614 18446744073709551615 -1 - +  1e4932 \
+                           SUM MIN XOR MATCH GLOB LIMIT REV FULL";
+const REGEX_BYTES: &[u8] = b"()(())[[]]{}{},,|*+?^$.-:\\\\\\0129aQExbi#\0\xff";
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
 pub(crate) fn case(seed: u64) {
@@ -46,6 +49,16 @@ pub(crate) fn series_case(seed: u64) {
     fuzz(fixture, &series::TYPE, random);
 }
 
+/// Also tries random regular expressions.
+pub(crate) fn array_case(seed: u64) {
+    let (random, fixture) = (&mut Random::new(seed), &mut Fixture::new(1));
+    fuzz(fixture, &array::TYPE, random);
+    for _ in 0..50 {
+        let pattern = Vec::from_iter((0..random.below(12)).map(|_| *random.pick(REGEX_BYTES)));
+        run(fixture, &[b"ARGREP", b"k", b"-", b"+", b"RE", &pattern]);
+    }
+}
+
 fn fuzz(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
     fixture.settings.maxmemory_bytes = 1 << 16;
     exercise(fixture, kind, random);
@@ -57,7 +70,8 @@ fn fuzz(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
             commands.push(it.iter().map(|it| it.to_vec()).collect())
         });
         let at = random.below(commands.len());
-        damage(&mut commands[at][3], random);
+        let word = 3.min(commands[at].len() - 1);
+        damage(&mut commands[at][word], random);
     } else {
         let dump = rdb::dump(ValueRef::Extension(&value));
         let (encoding, content) = rdb::unseal(&dump).expect("it was just dumped");
@@ -75,10 +89,12 @@ fn fuzz(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
 
 /// Runs random commands and the samples, and restores the result from its dump.
 fn exercise(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
-    let choices: Vec<_> = (if kind.id == series::TYPE.id { SERIES_WORDS } else { WORDS })
-        .split(' ')
-        .map(str::as_bytes)
-        .collect();
+    let words = match kind.category {
+        "timeseries" => SERIES_WORDS,
+        "array" => ARRAY_WORDS,
+        _ => WORDS,
+    };
+    let choices = Vec::from_iter(words.split(' ').map(str::as_bytes));
     let commands = Vec::from_iter(engine::command::table::of_group(kind.group));
     for _ in 0..=random.below(8) {
         for _ in 0..8 {
@@ -126,4 +142,5 @@ fn stored(fixture: &Fixture) -> Option<Extension> {
 fn first_seeds_pass() {
     (0..60).for_each(case);
     (0..30).for_each(series_case);
+    (0..30).for_each(array_case);
 }

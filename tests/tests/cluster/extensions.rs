@@ -20,6 +20,7 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     run(client, &format!("JSON.SET long $ []; JSON.ARRAPPEND long ${items}; EXPIRE wide 9000"));
     (0..500).for_each(|number| drop(run(client, &format!("FT.SUGADD words w{number} 0.{number}"))));
     run(client, &format!("CF.INSERT cf ITEMS{items}; TOPK.RESERVE top 9; TOPK.ADD top{items}"));
+    run(client, &format!("ARINSERT array{items}; ARSET array 9000000000 far"));
     run(client, "CMS.INITBYDIM {k}c 9000 3; CMS.INITBYDIM {x}c 9000 3; TDIGEST.CREATE {k}t");
     let samples: String = (1..2000).map(|time| format!(" {{k}}s {time} {time}.1")).collect();
     run(client, "TS.CREATE {k}s LABELS a b; TS.CREATE {x}s; CLIENT ROLLBACK ON");
@@ -29,7 +30,7 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     run(&mut connect(&cluster, leader), "SAVE");
     run(client, "CMS.INCRBY {k}c a 2; CMS.MERGE {x}c 1 {k}c WEIGHTS 3; TOPK.INCRBY top a 900");
     run(client, "TDIGEST.ADD {k}t 1 2 3; TDIGEST.MERGE {x}t 1 {k}t");
-    run(client, "FT.SUGDEL words w7");
+    run(client, "FT.SUGDEL words w7; ARDELRANGE array 5 1004; ARINSERT array 1.5");
     run(client, "MULTI; BF.ADD wide a; JSON.SET long $[7] 1; JSON.SET short $ [2.5]; EXEC");
     cluster.replace_leader(leader).unwrap();
     assert_eq!(cluster.ask("BF.MADD wide a b").unwrap().flat(), "0 1");
@@ -38,6 +39,7 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     cluster.await_equal().unwrap();
     let reads = "BF.MEXISTS wide b c => 1 0; JSON.GET long $[7] => [1]; JSON.GET short => [2.5]; \
                  TS.QUERYINDEX a=b => {k}s; TS.RANGE {x}s 1 + LATEST => 1000 1000 2000 1; \
+                 ARCOUNT array => 14002; ARNEXT array => 15001; ARGET array 15000 => 1.5; \
                  CMS.QUERY {x}c a => 6; TOPK.QUERY top a => 1; TDIGEST.QUANTILE {x}t 0.5 => 2";
     let reader = &mut cluster.reader(leader).unwrap();
     converse(reader, reads);

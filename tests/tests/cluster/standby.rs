@@ -136,6 +136,32 @@ fn spread_standby_with_a_temporary_index_is_not_promoted() {
 }
 
 #[test]
+fn standby_waits_before_data_of_a_higher_cluster_version_and_loses_nothing() {
+    let site = Site::new().unwrap();
+    let primary = archived(&site, "east", "--archive @a --shards 4");
+    ask(&primary, "MSET k 1 x 2");
+    let flags = site.expand("--standby-of @a --archive-every 200ms");
+    let cluster = Cluster::start_at_version(11, &Vec::from_iter(flags.split(' '))).unwrap();
+    leader_of(&cluster);
+    ask(&primary, "ARSET array 7 element");
+    ask(&primary, "SET later 1");
+    let is_waiting = |server: &&Server| {
+        ask(server, "INFO standby").contains("version 12, and the standby has version 11")
+    };
+    let began = Instant::now();
+    let standby = loop {
+        match cluster.servers.iter().flatten().find(is_waiting) {
+            Some(leader) => break leader,
+            None => assert!(began.elapsed() < Duration::from_secs(60), "it never waits"),
+        }
+    };
+    assert_eq!(ask(standby, "EXISTS array"), "0");
+    wait(standby, "NODES RAISE-VERSION", "OK");
+    await_equal(standby, &primary);
+    assert!(ask(standby, "INFO standby").contains("standby_mismatches:0"));
+}
+
+#[test]
 fn restore_from_the_archive_of_a_standby_needs_consent() {
     let (site, _primary, standby) = pair();
     site.run(&standby, "archive mark @b following", true);

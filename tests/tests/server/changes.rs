@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engine::command::testing::Fixture;
+use engine::hash::Hasher64;
 use engine::keyspace::digest::{Digest, digest_of_database};
+use engine::rdb::{self, input::Input};
 use engine::replay::apply::apply;
 use engine::value::stream::{Element, Word, pack};
 use harness::encryption::give_key;
@@ -21,7 +23,7 @@ use tests::differential::resp::Connection;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Each operation's effect code and arguments, from `engine/src/effect/FORMAT.md`.
-const LAYOUTS: &str = "del 1;append 5 value;setrange 6 offset value;expire 7 expires_ms;persist 8;\
+const LAYOUTS: &str = "append 5 value;setrange 6 offset value;expire 7 expires_ms;persist 8;\
     flushdb 10;swapdb 11 other;rename 12 to;hset 16 field value;hdel 17 field;\
     hexpire 18 expires_ms field;hpersist 19 field;lpush 20 value;rpush 21 value;lpop 22 count;\
     rpop 23 count;lset 24 index value;linsert 25 index value;lrem 26 index count;sadd 32 member;\
@@ -211,11 +213,26 @@ fn encode(layout: &str, args: &Json) -> Vec<u8> {
     out
 }
 
+/// From `engine/src/types/array/FORMAT.md`.
+fn array_edit(args: &Json) -> Vec<u8> {
+    if let Some(values) = args["values"].as_array() {
+        let head = encode(if args["cursor"].is_null() { "1 index" } else { "2 index" }, args);
+        let values = Vec::from_iter(values.iter().map(bytes));
+        return [head, pack(values.iter().map(Vec::as_slice))].concat();
+    }
+    match [0, 1].map(|at| args["deleted"][at].as_u64()) {
+        [Some(first), Some(last)] => [vec![3], pack([first, last - first])].concat(),
+        _ => encode("4 cursor", args),
+    }
+}
+
 /// The effects of an operation, without their database and key.
 fn effects(op: &str, args: &Json) -> Vec<Vec<u8>> {
     let expiry = |op, args: &Json| args.get("expires_ms").map_or(vec![], |_| effects(op, args));
     let items = || args["value"].as_array().unwrap().iter();
     let layout = match (op, args["type"].as_str()) {
+        // For a while after a flush, the deletion of a missing key is logged too.
+        ("del", _) => return vec![vec![2, 0], vec![1]],
         ("set", _) if args["keep_ttl"] == true => "4 value",
         ("set", _) | ("put", Some("string")) => {
             return [vec![encode("2 value", args)], expiry("expire", args)].concat();
@@ -225,6 +242,16 @@ fn effects(op: &str, args: &Json) -> Vec<Vec<u8>> {
             let image = edits.fold(vec![6], |image, edit| [&image, &edit[1..]].concat());
             return vec![[encode("9 expires_ms", args), pack([&image[..]])].concat()];
         }
+        ("put", Some("array")) => {
+            let payload = bytes(&args["value"]);
+            let (encoding, value) = rdb::unseal(&payload).unwrap();
+            let (input, hasher) = (&mut Input::new(value, u64::MAX), Hasher64::new([1; 4]));
+            let value = rdb::build(input, encoding, &Default::default(), &hasher).unwrap().unwrap();
+            let mut image = Vec::new();
+            engine::image::write(value.view(), &mut image);
+            return vec![[encode("9 expires_ms", args), pack([&image[..]])].concat()];
+        }
+        ("array", _) => return vec![[vec![49, 9], pack([&array_edit(args)[..]])].concat()],
         ("put", Some(kind)) => {
             let parts = items().flat_map(|item| match kind {
                 "list" => effects("rpush", &json!({"value": item})),

@@ -46,6 +46,10 @@ fn contents(address: SocketAddr, has_field_ttls: bool) -> BTreeMap<String, Vec<S
             let mut facts = vec![kind.show(), ask("PEXPIRETIME ?", &[key]).show()];
             match kind.text().unwrap() {
                 b"list" => facts.push(ask("LRANGE ? 0 -1", &[key]).show()),
+                b"array" => facts.extend(
+                    ["ARSCAN ? 0 18446744073709551614", "ARNEXT ?"]
+                        .map(|it| ask(it, &[key]).show()),
+                ),
                 b"set" => facts.extend(ask("SMEMBERS ?", &[key]).items().iter().map(Node::show)),
                 b"zset" => {
                     let words = ask("ZRANGE ? 0 -1 WITHSCORES", &[key]).leaves();
@@ -109,7 +113,7 @@ fn target_ends_equal_after_random_writes_and_kills() {
     let mut tool = start(&source);
     for (round, part) in (seed * 100..).zip(["", "streams", "lists", "hash", "sets", ""]) {
         let only = families().into_iter().filter(|it| it.contains(part)).map(String::from);
-        let only: Vec<_> = only.collect();
+        let only: Vec<_> = only.filter(|it| redis.version() >= (8, 8) || it != "arrays").collect();
         for (kill, after) in [(20, "loading"), (40, "copying")] {
             source.write_randomly(round + kill, 200, &only);
             drop(tool);
@@ -433,4 +437,19 @@ fn streams_with_disputed_lengths_arrive_intact_or_are_refused_on_every_route() {
         let has = |form: &[u8]| file.windows(form.len()).any(|part| part == form);
         assert_eq!((has(old_form), has(new_form)), (is_old, !is_old), "{format}");
     }
+}
+
+#[test]
+fn edits_of_arrays_reach_the_target_as_commands() {
+    let mut source = Source::start();
+    let target = source.site.start("target", "").unwrap();
+    let tool = mirror(&source, target.address(), "");
+    let values = " element".repeat(100_000);
+    source.run(&format!("ARINSERT large{values}; ARSET large 5000000 far"));
+    source.mark();
+    target.client().unwrap().await_reply("ARCOUNT large", "100001").unwrap();
+    source.write_randomly(seed(), 1500, &["arrays".into()]);
+    source.run("ARRING large 99999 new; ARDELRANGE large 5 500; ARCHIVE MARK mirror-cut-over");
+    tool.ends(0, "; 0 needed repair");
+    assert_eq!(contents(target.address(), true), contents(source.server.address(), true));
 }

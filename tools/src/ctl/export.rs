@@ -129,6 +129,9 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     if let count @ 1.. = counts.of_modules {
         writeln!(out, "note: {count} keys need modules of Redis, such as JSON or Bloom")?;
     }
+    if let count @ 1.. = counts.arrays {
+        writeln!(out, "note: {count} keys are arrays, which need Redis 8.8 or later")?;
+    }
     for (count, loss) in [
         (
             counts.without_deadlines,

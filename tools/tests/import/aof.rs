@@ -44,7 +44,7 @@ fn a_cut_end_is_left_out_and_damage_loads_nothing() {
     let text = String::from_utf8(sound.clone()).unwrap();
     target.import(text.replace("$5", "$4").as_bytes(), &[], 1, "refused at offset 27");
     target.import(text.replace("$5", "$500").as_bytes(), &[], 1, "reaches over");
-    target.import(&commands("SET a 1; ARSET j 0 a; SHUTDOWN"), &[], 1, "2 unsupported");
+    target.import(&commands("SET a 1; GRAPH.DELETE j; SHUTDOWN"), &[], 1, "2 unsupported");
     assert_eq!(target.run("DBSIZE").flat(), "0");
     for (len, says) in [(30, "is cut off"), (sound.len() - 1, "has no EXEC")] {
         target.import(&sound[..len], &[], 0, says);

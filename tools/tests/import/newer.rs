@@ -14,14 +14,19 @@ const SUPPORTED: &[u8] = b"\xf2\x05\x02\x01a\x01b\x20\x01h\x05\x01x\x01y\
     \xf1\x21\x01b\x02\x20\x01\0\0\0\0\0\0\0\0\0\0\0\
     \x3a\x30\0\0\x01\0\0\0\0\0\x01\0\x10\0\0\0\x01\0\x07\0";
 
-/// An array, and a rate limiter.
-const UNSUPPORTED: &[u8] = b"\x1c\x01r\x01\0\0\0\x01x\x24\x01s\x09";
+/// Two rate limiters.
+const UNSUPPORTED: &[u8] = b"\x24\x01r\x01\x24\x01s\x09";
 
 #[test]
 fn templates_and_bitmaps_are_imported_and_other_types_are_listed() {
     let mut target = Target::start();
     let file = [b"REDIS0017", UNSUPPORTED, SUPPORTED, b"\xff", &[0; 8]].concat();
-    target.import(&file, &[], 1, "\"r\" of database 0 (an array)\nunsupported: the key \"s\"");
+    target.import(
+        &file,
+        &[],
+        1,
+        "\"r\" of database 0 (a rate limiter)\nunsupported: the key \"s\"",
+    );
     converse(&mut target.client, "DBSIZE => 0");
     target.import(&file, &["--skip-unsupported"], 0, "imported 3 keys");
     converse(&mut target.client, "HGETALL h => a x b y; HGETALL g => a 8 b 9; GET b => A\0");
@@ -31,11 +36,11 @@ fn templates_and_bitmaps_are_imported_and_other_types_are_listed() {
 fn internal_commands_of_redis_are_translated() {
     let mut target = Target::start();
     let mut aof = commands("BITCONVERT b; SETBIT b 1 1; BITROAROP OR c b; BLESS SET c NO-EVICT");
-    for (key, value) in [(b"h", &b"\x1f\x01\x01\x01a\x01x"[..]), (b"r", b"\x1c\x01\0\0\0\x01x")] {
+    for (key, value) in [(b"h", &b"\x1f\x01\x01\x01a\x01x"[..]), (b"r", b"\x24\x01")] {
         let payload = [value, &[17], &[0; 9]].concat();
         encode(&mut aof, &[&b"RESTORE"[..], key, b"0", &payload, b"REPLACE"]);
     }
-    target.import(&aof, &[], 1, "\"r\" of database 0 (an array)");
+    target.import(&aof, &[], 1, "\"r\" of database 0 (a rate limiter)");
     target.import(&aof, &["--skip-unsupported"], 0, "imported");
     converse(&mut target.client, "GET c => @; HGETALL h => a x; DBSIZE => 3");
 }

@@ -20,9 +20,11 @@ impl Observed<'_> {
             if key.before.is_none() {
                 emit(Classes::NEW, "new");
             }
-            return (kind.event)(self.spec.name)
-                .into_iter()
-                .for_each(|it| emit(kind.event_class, it));
+            (kind.event)(self.spec.name).into_iter().for_each(|it| emit(kind.event_class, it));
+            if after.is_none() && kind.module.is_none() {
+                emit(Classes::GENERIC, "del");
+            }
+            return;
         }
         let (main, class) = (self.main_event(key, after.unwrap_or_default()), self.class());
         let adds_key = matches!(main, Some("rename_to" | "copy_to" | "restore"));

@@ -5,6 +5,7 @@
 
 mod acl;
 mod admin;
+mod array;
 mod bitmap;
 mod bloom;
 mod cluster;
@@ -92,6 +93,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     top_k::COMMANDS,
     t_digest::COMMANDS,
     series::COMMANDS,
+    array::COMMANDS,
 ];
 
 /// Longest name of a command or subcommand.

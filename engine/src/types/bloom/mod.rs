@@ -17,7 +17,7 @@ pub const FULL: &str = "ERR non scaling filter is full";
 pub static TYPE: ValueType = ValueType {
     id: 2,
     name: "MBbloom--",
-    module: ("bf", 20802),
+    module: Some(("bf", 20802)),
     category: "bloom",
     group: "bf",
     event_class: Classes::MODULE,

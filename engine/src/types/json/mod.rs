@@ -17,7 +17,7 @@ use crate::classes::Classes;
 pub static TYPE: ValueType = ValueType {
     id: 1,
     name: "ReJSON-RL",
-    module: ("ReJSON", 20803),
+    module: Some(("ReJSON", 20803)),
     category: "json",
     group: "json",
     event_class: Classes::MODULE,

@@ -36,7 +36,7 @@ pub(crate) use error;
 pub static TYPE: ValueType = ValueType {
     id: 8,
     name: "TSDB-TYPE",
-    module: ("timeseries", 81000),
+    module: Some(("timeseries", 81000)),
     category: "timeseries",
     group: "timeseries",
     event_class: Classes::MODULE,

@@ -18,7 +18,7 @@ pub(crate) const MODULE: (&str, u32) = ("search", 21005);
 pub static TYPE: ValueType = ValueType {
     id: 3,
     name: "trietype0",
-    module: MODULE,
+    module: Some(MODULE),
     category: "search",
     group: "suggestion",
     event_class: Classes::MODULE,

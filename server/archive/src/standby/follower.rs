@@ -9,7 +9,7 @@
 //! A stamp identifies a shard's position and changes with each batch. A token marks a planned
 //! switch in the logs. A seal is the object that a forced promotion leaves in the source.
 
-use engine::replay::relay::is_readable;
+use engine::replay::relay::{is_readable, required_version};
 use engine::settings::EntryLimits;
 use engine::system::Records;
 use faults::Fault;
@@ -65,6 +65,7 @@ pub struct ShardState {
     /// The default value if the shard has none.
     pub progress: Progress,
     pub has_keys: bool,
+    pub cluster_version: u16,
 }
 
 /// The batches are valid also after an error.
@@ -92,6 +93,8 @@ pub struct Follower {
     sightings: Sightings,
     /// The role in which the next batches were found to have a newer format.
     blocked_role: Option<Standby>,
+    /// The cluster version that the next batches need, as long as the role is this one.
+    awaited_version: Option<(u16, Standby)>,
     /// The shards and their stamps after the last step's batches.
     expected: Vec<(u16, u64)>,
     reader: Option<Reader>,
@@ -147,14 +150,26 @@ impl Follower {
         }
         let has_newer_format = !output.batches.iter().all(|it| is_readable(&it.payload));
         self.blocked_role = has_newer_format.then(|| input.role.clone());
+        let version = output.batches.iter().map(|it| required_version(&it.payload)).max();
+        self.awaited_version = version.map(|version| (version, input.role.clone()));
         self.format_error(input).unwrap_or(output)
     }
 
-    /// A format that this binary lacks must not enter the log. The standby waits before it,
-    /// without reading the store again.
+    /// A format that this binary or its cluster lacks must not enter the log. The standby waits
+    /// before it, without reading the store again.
     fn format_error(&self, input: &Input) -> Option<Output> {
-        self.blocked_role.as_ref().filter(|role| **role == input.role)?;
-        let error = format!("the source has data of a newer format. {UPGRADE}");
+        let error = if self.blocked_role.as_ref() == Some(&input.role) {
+            format!("the source has data of a newer format. {UPGRADE}")
+        } else {
+            let (required, _) = self.awaited_version.as_ref().filter(|it| it.1 == input.role)?;
+            let own = input.shards.iter().map(|it| it.cluster_version).min()?;
+            (own < *required).then(|| {
+                format!(
+                    "the source has data of cluster version {required}, and the standby has \
+                     version {own}. Upgrade all its nodes, then run quoring-ctl raise-version there"
+                )
+            })?
+        };
         Some(Output { error: Some(error), ..Output::default() })
     }
 

@@ -12,7 +12,7 @@ use super::error::{ARGUMENT_OF_SUBCOMMAND, SYNTAX, UNKNOWN_NAME, Why, check_word
 
 /// A category's name, and the table's categories and flags that put a command into it. In the
 /// order in which Redis lists them.
-pub const CATEGORIES: [(&str, u32, u32); 21] = [
+pub const CATEGORIES: [(&str, u32, u32); 22] = [
     ("keyspace", category::KEYSPACE, 0),
     ("read", 0, READONLY),
     ("write", 0, WRITE),
@@ -21,6 +21,7 @@ pub const CATEGORIES: [(&str, u32, u32); 21] = [
     ("list", category::LIST, 0),
     ("hash", category::HASH, 0),
     ("string", category::STRING, 0),
+    ("array", category::ARRAY, 0),
     ("bitmap", category::BITMAP, 0),
     ("hyperloglog", category::HYPERLOGLOG, 0),
     ("geo", category::GEO, 0),
@@ -177,7 +178,7 @@ impl Commands {
 
 /// Whether other servers may have this command or category, so that their ACL files name it.
 fn is_foreign(name: &[u8]) -> bool {
-    const NAMES: &str = "host: post stralgo @array";
+    const NAMES: &str = "host: post stralgo";
     const MODULES: &str = "bf. cf. cms. ft. json. tdigest. topk. ts.";
     table::is_absent(name)
         || NAMES.split(' ').any(|known| name == known.as_bytes())

@@ -15,7 +15,6 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
     ("aof", "the log takes the place of the AOF"),
     ("appenddirname", "the log takes the place of the AOF"),
     ("appendfilename", "the log takes the place of the AOF"),
-    ("array-", "there are no arrays"),
     ("auto-aof-", "the log is compacted automatically"),
     ("bgsave-cpulist", "the setting cpus says which processors are used"),
     ("bgsave_cpulist", "the setting cpus says which processors are used"),

@@ -117,9 +117,9 @@ mod tests {
 
     #[test]
     fn first_argument_is_the_configuration_file() {
-        let arguments = ["quoring", "redis.conf", "--array-slice-size", "8"].map(OsString::from);
+        let arguments = ["quoring", "redis.conf", "--appenddirname", "a"].map(OsString::from);
         let (supported, ignored) = split(arguments, |_| None).unwrap();
         assert_eq!(supported, ["quoring", "--config", "redis.conf"]);
-        assert_eq!(ignored, ["--array-slice-size (there are no arrays)"]);
+        assert_eq!(ignored, ["--appenddirname (the log takes the place of the AOF)"]);
     }
 }

@@ -196,7 +196,12 @@ fn advance_shard(
 
 fn state_of(shard_data: &Shard) -> ShardState {
     let progress = shard_data.upstream.as_deref().and_then(Progress::decode).unwrap_or_default();
-    ShardState { shard: shard_data.id(), progress, has_keys: shard_data.key_count() > 0 }
+    ShardState {
+        shard: shard_data.id(),
+        progress,
+        has_keys: shard_data.key_count() > 0,
+        cluster_version: shard_data.cluster_version,
+    }
 }
 
 fn apply_batch(core: &mut Core, batch: Batch) {

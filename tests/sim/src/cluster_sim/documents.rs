@@ -6,7 +6,9 @@
 
 use crate::sim::client::Reply;
 
-const STEP: [&str; 35] = [
+const COUNT_ARRAY: &str = "AROP tally:array 0 99999999 MATCH gone";
+
+const STEP: [&str; 40] = [
     "MULTI",
     r#"JSON.SET tally:j $ {"count":0,"list":[],"map":{}} NX"#,
     r#"JSON.MERGE tally:j $.map {"m#":"@"}"#,
@@ -32,8 +34,13 @@ const STEP: [&str; 35] = [
     "LPUSH {3560}retyped 1",
     "SET {3560}retyped 1",
     "DEL {3560}retyped",
+    "ARINSERT tally:array @ gone",
+    "ARRING tally:ring 3 #",
+    "ARSET tally:sparse #000 #",
+    "ARDELRANGE tally:sparse 0 #",
     "CHECK",
     "XLEN __events__:{3560}",
+    COUNT_ARRAY,
     "TS.RANGE tally:series - + AGGREGATION count 99999999999",
     "TS.RANGE tally:counts - + LATEST AGGREGATION sum 99999999999",
     "TS.RANGE tally:late 1 + AGGREGATION sum 99999999999",
@@ -55,8 +62,11 @@ pub(crate) fn configure(config: &mut base::config::Config, plan: &super::plan::P
 }
 
 /// The commands of one step. `value` is new. With `is_tagged`, all keys have one slot.
-pub(super) fn commands(value: u64, is_tagged: bool) -> String {
-    let step = STEP.join(";").replace('#', &value.to_string()).replace('@', &"x".repeat(1500));
+/// Unless `has_newest_version`, the newest types may be refused, so their sizes are not read.
+pub(super) fn commands(value: u64, is_tagged: bool, has_newest_version: bool) -> String {
+    let is_skipped = |command| !has_newest_version && command == COUNT_ARRAY;
+    let step = STEP.map(|it| if is_skipped(it) { "XLEN __events__:{3560}" } else { it }).join(";");
+    let step = step.replace('#', &value.to_string()).replace('@', &"x".repeat(1500));
     let check = if value.is_multiple_of(4) {
         "EVAL #!lua\tflags=rollback\nerror('no') 0"
     } else {
@@ -71,6 +81,7 @@ pub(super) fn count(reply: &Reply) -> Result<u64, String> {
         && let [
             ..,
             events,
+            array,
             samples,
             buckets,
             late,
@@ -84,7 +95,7 @@ pub(super) fn count(reply: &Reply) -> Result<u64, String> {
         ] = &parts[..]
         && let Reply::Integer(count) = filter
         && [digest, cms] == [&Reply::Array(vec![Reply::Integer(*count)]); 2]
-        && [events, list, map, suggestions] == [filter; 4]
+        && [events, array, list, map, suggestions] == [filter; 5]
         && let row = Reply::Array(vec![Reply::Integer(0), Reply::Simple(count.to_string())])
         && [samples, buckets, late] == [&Reply::Array(vec![row]); 3]
         && *sum == count.to_string().as_bytes()

@@ -77,6 +77,7 @@ pub enum Operation {
     },
     /// Increments the counter of `documents`.
     Documents {
+        has_newest_version: bool,
         value: u64,
     },
     /// Increments the counter of `sim::tally`.
@@ -160,7 +161,9 @@ impl Operation {
             Operation::SetFor { key, value, ms } => format!("SET ending{key} {value} PX {ms}"),
             Operation::GetWhile { key } => format!("GET ending{key}"),
             Operation::Tally { value } => tally::commands(value).join(";"),
-            Operation::Documents { value } => documents::commands(value, is_tagged),
+            Operation::Documents { value, has_newest_version } => {
+                documents::commands(value, is_tagged, has_newest_version)
+            }
             Operation::Transaction(transaction) => transaction.words(),
         };
         let commands = if is_tagged { super::spread::with_tags(&commands) } else { commands };

@@ -87,7 +87,8 @@ impl World {
                         | Operation::Push { key: 0, .. }
                             if self.plan.documents =>
                         {
-                            Operation::Documents { value: self.last_value }
+                            let has_newest_version = !self.plan.upgrades && !self.plan.is_old;
+                            Operation::Documents { value: self.last_value, has_newest_version }
                         }
                         operation => multi_key.map_or(operation, Operation::Transaction),
                     }

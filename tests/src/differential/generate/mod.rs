@@ -6,6 +6,7 @@
 //! - `generic`, `strings`, `hashes`, `lists`, `sets`, `zsets`: the templates, family by family.
 //! - [`transactions`]: MULTI, WATCH and related commands.
 
+mod arrays;
 mod bitmaps;
 mod generic;
 mod geo;
@@ -51,10 +52,12 @@ static FAMILIES: &[&Family] = &[
     &streams::RELEASED,
     &hash_expiry::FAMILY,
     &hash_expiry::SETS,
+    &arrays::FAMILY,
 ];
 
 /// The families that need more than Redis 7.0, with the first version to compare them with.
 const MIN_VERSIONS: &[(&str, (u32, u32))] = &[
+    ("arrays", (8, 8)),
     ("bitmaps-8.2", (8, 2)),
     ("compare", (8, 8)),
     ("delifeq", (9, 0)),

@@ -89,6 +89,7 @@ pub(super) fn push(kind: &str, letter: char, random: &mut Random, out: &mut Word
             usual_or_edge(random, &["abc", "1.5", "99999999999999999999", "1x"], &["-", "+"])
         }
         other => super::streams::value(other, random)
+            .or_else(|| super::arrays::value(other, random))
             .unwrap_or_else(|| panic!("no kind of value is named {other}")),
     };
     out.push(word);

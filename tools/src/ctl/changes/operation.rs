@@ -9,7 +9,7 @@ use engine::keyspace::ValueRef;
 use engine::number::format_double;
 use engine::system::Section;
 use engine::system::library::Library;
-use engine::types::{TYPES, ValueType, json as documents, series};
+use engine::types::{TYPES, ValueType, array, json as documents, series};
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Delivery, Edit, Ids, Sequence};
 use serde_json::{Value as Json, json};
@@ -125,6 +125,7 @@ fn single(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
         Change::Extension { id, edit } if id == series::TYPE.id => {
             ("timeseries", series_edit(edit)?)
         }
+        Change::Extension { id, edit } if id == array::TYPE.id => ("array", array_edit(edit)?),
         Change::Extension { id, edit } => match ValueType::by_id(id) {
             Some(kind) => (kind.label(), json!({"edit": binary(edit)})),
             None => anyhow::bail!("unknown type {id}; upgrade quoring-ctl"),
@@ -141,6 +142,17 @@ fn series_edit(edit: &[u8]) -> Result<Json> {
             json!({"retention": retention_ms, "labels": labels})
         }
         _ => anyhow::bail!("invalid edit of a time series"),
+    })
+}
+
+fn array_edit(edit: &[u8]) -> Result<Json> {
+    Ok(match array::Edit::parse(edit).context("invalid edit of an array")? {
+        array::Edit::Set { index, values, cursor } => {
+            let written = [("index", index.into()), ("values", values.map(text).collect())];
+            written.into_iter().chain(cursor.map(|it| ("cursor", Json::from(it)))).collect()
+        }
+        array::Edit::Delete { first, last } => json!({"deleted": [first, last]}),
+        array::Edit::Seek { cursor } => json!({"cursor": cursor}),
     })
 }
 

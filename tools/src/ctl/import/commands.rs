@@ -12,6 +12,7 @@ use engine::rdb::walk::{Item, walk};
 use engine::rdb::{self, Encoding};
 use engine::slot::slot_of;
 use engine::types::Extension;
+use engine::types::array::{self, Array};
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Edit, Stream, Word};
 
@@ -260,6 +261,7 @@ fn measure(item: &Item<'_>) -> (&'static str, u64) {
         Item::SetMember(..) => ("SCARD", 1),
         Item::Scored(..) => ("ZCARD", 1),
         Item::Field { .. } => ("HLEN", 1),
+        Item::Extension(value) if value.is(&array::TYPE) => ("ARCOUNT", Array::of(value).count()),
         Item::Extension(_) => ("EXISTS", 1),
         Item::Stream(edit) => ("XLEN", matches!(edit, Edit::Add { .. }).into()),
     }

@@ -6,6 +6,7 @@ use engine::effect::removal::Removal;
 use engine::keyspace::{Entry, ValueRef};
 use engine::number::format_double;
 use engine::rdb::Format;
+use engine::types::{SendCommand, array};
 use engine::value::stream::{Delivery, Edit, Id, Ids, Sequence, Stream};
 
 use super::shadow::value_of;
@@ -84,6 +85,10 @@ impl Editor<'_> {
             (change @ Change::Extension { .. }, ValueRef::ZSet(_)) => {
                 let Removal::Ranks { start, count } = Removal::of(&change)? else { return None };
                 self.run(&format!("ZREMRANGEBYRANK @ {start} {}", start + count - 1), &[])
+            }
+            (Change::Extension { id, edit }, _) if id == array::TYPE.id => {
+                let edit = array::Edit::parse(edit).filter(|_| support.has_type(&array::TYPE))?;
+                self.run_all(|key, send| edit.send_commands(key, send))
             }
             (Change::Stream(edit), ValueRef::Stream(stream)) => self.stream(stream, edit.unpack()),
             _ => None,
@@ -204,6 +209,13 @@ impl Editor<'_> {
         ids.iter().try_for_each(|id| self.run(&format!("XACK @ ? {id}"), &[group]))
     }
 
+    /// Queues the commands that a type makes for the key.
+    fn run_all(&mut self, commands: impl FnOnce(&[u8], SendCommand<'_>)) -> Option<()> {
+        let mut outcome = Some(());
+        commands(self.key, &mut |args| outcome = outcome.and_then(|()| self.queue(args)));
+        outcome
+    }
+
     /// Queues a command. In the template, `@` is the key and `?` is the next argument.
     fn run(&mut self, template: &str, mut arguments: &[&[u8]]) -> Option<()> {
         let args = template.split(' ').map(|word| match word {
@@ -211,10 +223,13 @@ impl Editor<'_> {
             "?" => arguments.split_off_first().copied(),
             _ => Some(word.as_bytes()),
         });
-        let args: Vec<_> = args.collect::<Option<_>>()?;
+        self.queue(&args.collect::<Option<Vec<_>>>()?)
+    }
+
+    fn queue(&mut self, args: &[&[u8]]) -> Option<()> {
         // A rewrite sends a long string in parts.
         require(args.iter().all(|word| word.len() <= self.target.support.arg_bytes_max))?;
-        self.target.edit(self.db, self.before?.expires_at_ms(), &args);
+        self.target.edit(self.db, self.before?.expires_at_ms(), args);
         Some(())
     }
 }

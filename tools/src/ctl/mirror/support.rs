@@ -78,6 +78,10 @@ impl Support {
         })
     }
 
+    pub(super) fn has_type(&self, kind: &ValueType) -> bool {
+        self.type_ids.contains(&kind.id)
+    }
+
     /// Whether the mirror may write to this name.
     pub(super) fn may_write(&self, db: u16, key: &[u8]) -> bool {
         db < self.database_count && (db, key) != (0, MARKER.as_bytes())
@@ -88,9 +92,7 @@ impl Support {
         let is_covered = self.may_write(db, entry.key());
         let (feature, is_copied) = match value_of(entry) {
             _ if db >= self.database_count => ("more databases", false),
-            ValueRef::Extension(it) if !self.type_ids.contains(&it.kind().id) => {
-                (feature_of(it.kind()), false)
-            }
+            ValueRef::Extension(it) if !self.has_type(it.kind()) => (feature_of(it.kind()), false),
             value if self.format.keeps_deadlines_of(value) => return Ok(is_covered),
             ValueRef::ExpiringSet(_) => ("set member TTLs", is_covered),
             _ => ("hash field TTLs", is_covered),
@@ -111,6 +113,7 @@ fn feature_of(kind: &ValueType) -> &'static str {
         "json" => "JSON",
         "bloom" => "Redis's Bloom filters",
         "suggestions" => "search suggestions",
+        "array" => "arrays",
         label => label,
     }
 }

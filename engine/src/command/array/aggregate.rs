@@ -1,0 +1,177 @@
+//! AROP. Redis computes in long doubles, so this does too, with integers as a shortcut.
+
+use super::{Meter, array_of, parse_range};
+use crate::args::Args;
+use crate::command::call::Call;
+use crate::error::{CommandError, CommandResult, wrong_arity};
+use crate::number::extended::Extended;
+use crate::types::array::Array;
+use crate::types::array::element::Element;
+
+/// The steps of parsing a fraction, and of one that may have thousands of digits once expanded.
+const PARSING_STEPS: usize = 8;
+const EXPANDING_STEPS: usize = 2000;
+
+/// A fraction of this length with no exponent is parsed without big numbers.
+const PLAIN_TEXT_BYTES_MAX: usize = 20;
+
+#[derive(Clone, Copy)]
+enum Operation<'a> {
+    Sum,
+    Min,
+    Max,
+    Bitwise(fn(i64, i64) -> i64),
+    Match(Element<'a>),
+    Used,
+}
+
+#[derive(Clone, Copy)]
+enum Number {
+    Integer(i64),
+    Real(Extended),
+}
+
+pub(crate) fn aggregate(call: &mut Call<'_, '_>) -> CommandResult {
+    let Call { args, space, reply, bound, .. } = call;
+    let (range, operation) = (parse_range(*args)?, parse_operation(*args)?);
+    let empty = Array::default();
+    let (array, mut meter) = (array_of(space, *args)?.unwrap_or(&empty), Meter::new(bound));
+    let mut count = 0;
+    match operation {
+        Operation::Used => {
+            array.scan_parts(range.0.min(range.1), range.0.max(range.1), |_, part_count| {
+                count += part_count;
+                meter.spend(1)
+            });
+            reply.unsigned(count);
+        }
+        Operation::Match(wanted) => {
+            array.scan(range, |_, element| {
+                count += u64::from(element == wanted);
+                meter.spend_on(element)
+            });
+            reply.unsigned(count);
+        }
+        Operation::Bitwise(combine) => {
+            match reduce(array, range, &mut meter, Number::truncated, combine) {
+                Some(result) => reply.integer(result),
+                None => reply.null(),
+            }
+        }
+        Operation::Min | Operation::Max => {
+            let wants_min = matches!(operation, Operation::Min);
+            let choose = |best: Number, new: Number| match wants_min {
+                true if new.is_below(best) => new,
+                false if best.is_below(new) => new,
+                _ => best,
+            };
+            let best = reduce(array, range, &mut meter, Some, choose);
+            reply.bulk_or_null(best.map(Number::print).as_ref().map(String::as_bytes));
+        }
+        Operation::Sum => {
+            // The inner `None` is NaN: the sum of both infinities.
+            let add = |a: Option<Number>, b: Option<Number>| a?.plus(b?);
+            let sum = reduce(array, range, &mut meter, |it| Some(Some(it)), add);
+            let text = sum.map(|sum| sum.map_or_else(|| "nan".into(), Number::print));
+            reply.bulk_or_null(text.as_ref().map(String::as_bytes));
+        }
+    }
+    meter.finish()
+}
+
+fn parse_operation(args: Args<'_>) -> Result<Operation<'_>, CommandError> {
+    let operation = match () {
+        () if args.is(4, "sum") => Operation::Sum,
+        () if args.is(4, "min") => Operation::Min,
+        () if args.is(4, "max") => Operation::Max,
+        () if args.is(4, "and") => Operation::Bitwise(|a, b| a & b),
+        () if args.is(4, "or") => Operation::Bitwise(|a, b| a | b),
+        () if args.is(4, "xor") => Operation::Bitwise(|a, b| a ^ b),
+        () if args.is(4, "used") => Operation::Used,
+        () if !args.is(4, "match") => return Err(CommandError::new("ERR unknown operation")),
+        () if args.len() == 6 => return Ok(Operation::Match(Element::new(args.at(5)))),
+        () => return Err(CommandError::new("ERR MATCH requires a value argument")),
+    };
+    if args.len() == 5 { Ok(operation) } else { Err(wrong_arity("arop")) }
+}
+
+/// Combines the numbers of a range that `convert` accepts. `None` if there is none.
+#[inline]
+fn reduce<T: Copy>(
+    array: &Array,
+    range: (u64, u64),
+    meter: &mut Meter<'_>,
+    convert: impl Fn(Number) -> Option<T>,
+    combine: impl Fn(T, T) -> T,
+) -> Option<T> {
+    let mut result = None;
+    array.scan(range, |_, element| {
+        let (number, steps) = match element {
+            Element::Integer(integer) => (Some(Number::Integer(integer)), 1),
+            Element::Double(bits) => (Some(Number::Real(Extended::of_double_bits(bits))), 1),
+            Element::Text(text) => parse_text(text),
+        };
+        if let Some(new) = number.and_then(&convert) {
+            result = Some(result.map_or(new, |old| combine(old, new)));
+        }
+        meter.spend(steps)
+    });
+    result
+}
+
+/// The number of a text if it is one, and the steps that this took.
+fn parse_text(text: &[u8]) -> (Option<Number>, usize) {
+    if !matches!(text.first(), Some(b'0'..=b'9' | b'+' | b'-' | b'.' | b'i' | b'I')) {
+        return (None, 1);
+    }
+    let is_plain = text.len() <= PLAIN_TEXT_BYTES_MAX && !text.iter().any(|it| it | 0x20 == b'e');
+    (
+        Extended::parse(text).map(Number::Real),
+        if is_plain { PARSING_STEPS } else { EXPANDING_STEPS },
+    )
+}
+
+impl Number {
+    #[inline]
+    fn real(self) -> Extended {
+        match self {
+            Number::Integer(integer) => Extended::of_integer(integer),
+            Number::Real(real) => real,
+        }
+    }
+
+    #[inline]
+    fn is_below(self, other: Number) -> bool {
+        match (self, other) {
+            (Number::Integer(a), Number::Integer(b)) => a < b,
+            _ => self.real().sort_key() < other.real().sort_key(),
+        }
+    }
+
+    #[inline]
+    fn plus(self, other: Number) -> Option<Number> {
+        if let (Number::Integer(a), Number::Integer(b)) = (self, other)
+            && let Some(sum) = a.checked_add(b)
+        {
+            return Some(Number::Integer(sum));
+        }
+        self.real().plus_with_infinity(other.real()).map(Number::Real)
+    }
+
+    #[inline]
+    fn truncated(self) -> Option<i64> {
+        match self {
+            Number::Integer(integer) => Some(integer),
+            Number::Real(real) => real.truncated(),
+        }
+    }
+
+    fn print(self) -> String {
+        match self {
+            Number::Integer(integer) if integer.unsigned_abs() < 10_u64.pow(17) => {
+                integer.to_string()
+            }
+            _ => self.real().print_significant(),
+        }
+    }
+}
