@@ -3,8 +3,11 @@
 //! A turn is one iteration of a core's event loop, and an effect is a logged change. A large
 //! command processes so many elements that it runs on a separate thread.
 
-/// Databases a client can SELECT; Redis's default.
-pub const DATABASE_COUNT: usize = 16;
+/// The databases that every server has: Redis's default, and all that cluster version 11 knows.
+pub const DATABASES_MIN: usize = 16;
+
+/// The upper bound of the setting `databases`. A database's number has 16 bits.
+pub const DATABASES_MAX: usize = 1 << 16;
 
 /// Capacity that an effect buffer keeps between entries; more is freed. Above a usual turn's worth
 /// (1,000 SETs of 64 bytes are about 100 KiB), yet negligible for sixteen shards.

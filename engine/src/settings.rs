@@ -2,12 +2,14 @@
 
 use crate::error::{CommandError, CommandResult};
 use crate::limits::{
-    ENTRY_CLOSED_BYTES, ENTRY_COPIED_BYTES_MAX, ENTRY_WORDS_BYTES_MAX, UNCHECKED_BYTES_MAX,
+    DATABASES_MIN, ENTRY_CLOSED_BYTES, ENTRY_COPIED_BYTES_MAX, ENTRY_WORDS_BYTES_MAX,
+    UNCHECKED_BYTES_MAX,
 };
 use crate::value::limits::EncodingLimits;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
+    pub databases: DatabaseCount,
     pub encoding: EncodingLimits,
     /// Longest string a command may build (`proto-max-bulk-len`).
     pub string_bytes_max: usize,
@@ -26,8 +28,7 @@ pub struct Settings {
     pub is_in_transaction: bool,
     /// The search indexes that the command sees.
     pub catalog: std::sync::Arc<crate::search::Catalog>,
-    /// The dialect of a search query that names none.
-    pub search_dialect: u8,
+    pub search: search::request::Defaults,
     /// The memory that backfills may take. The server renews it in each turn.
     pub backfill_spare_bytes: usize,
     /// Without a log, effects only tell that something has changed.
@@ -43,6 +44,27 @@ pub struct Settings {
     pub tiering: crate::tier::Tiering,
     /// Set while a restricted user's command lists keys.
     pub visible_keys: VisibleKeys,
+}
+
+/// The databases that clients may name.
+#[derive(Clone, Copy, Debug)]
+pub struct DatabaseCount {
+    pub count: usize,
+    /// A higher count that the node is configured with, and that its cluster has not adopted.
+    pub awaited: usize,
+}
+
+impl DatabaseCount {
+    pub fn check(self, index: i32) -> Result<u16, CommandError> {
+        match u16::try_from(index) {
+            Ok(db) if usize::from(db) < self.count => Ok(db),
+            Ok(db) if usize::from(db) < self.awaited => Err(CommandError::new(
+                "ERR DB index is out of range until the cluster adopts the setting databases, \
+                 which needs cluster version 12. See quoring-ctl raise-version",
+            )),
+            _ => Err(CommandError::new("ERR DB index is out of range")),
+        }
+    }
 }
 
 /// The patterns of the keys whose names a user may see. `None` stands for all keys.
@@ -191,6 +213,7 @@ impl EntryLimits {
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
+            databases: DatabaseCount { count: DATABASES_MIN, awaited: 0 },
             encoding: EncodingLimits::default(),
             string_bytes_max: crate::limits::STRING_BYTES_MAX,
             active_expire: true,
@@ -202,7 +225,7 @@ impl Default for Settings {
             is_in_job: false,
             is_in_transaction: false,
             catalog: Default::default(),
-            search_dialect: 1,
+            search: Default::default(),
             backfill_spare_bytes: usize::MAX,
             has_log: true,
             has_archive: false,

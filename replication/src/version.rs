@@ -17,7 +17,7 @@
 //! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
 //! | 11 | notices of long turns; LOADING; removals of ranges; logged cuts of spread leaders |
 //! | 12 | the password for copies; deletions of missing keys; logged messages; fences |
-//! | | arrays |
+//! | | arrays; databases above 15, and databases that are closed one by one |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -40,6 +40,8 @@ impl Version {
     pub const REVOCATIONS: Version = Version(12);
     /// Pub/Sub messages are logged, and a fence settles a tunnel without an election.
     pub const SEAMLESS_FAILOVER: Version = Version(12);
+    /// There may be more than 16 databases, and each can be closed by itself.
+    pub const DATABASES: Version = Version(12);
 
     /// Encodes the version minus 1.
     pub fn encode(self) -> [u8; 2] {

@@ -35,7 +35,7 @@ impl Profile {
         if !words.accept("QUERY") {
             return Err("The QUERY keyword is expected".into());
         }
-        let mut request = Request::parse_in(outer.default_dialect, outer.schema, command, words.0)?;
+        let mut request = Request::parse_in(outer.defaults, outer.schema, command, words.0)?;
         if request.cursor.is_some() {
             return Err("FT.PROFILE does not support cursor".into());
         }

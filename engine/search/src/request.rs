@@ -38,7 +38,7 @@ pub struct Request {
     pub(crate) highlighting: Highlighting,
     pub profile: Option<Profile>,
     pub spelling: Spelling,
-    pub(crate) default_dialect: u8,
+    pub(crate) defaults: Defaults,
     /// The column to sort by, and whether the order is descending.
     pub sort: Option<(usize, bool)>,
     pub offset: usize,
@@ -112,6 +112,33 @@ pub(crate) enum Origin {
     Explanation,
 }
 
+/// The settings of a server that apply to all queries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Defaults {
+    pub dialect: u8,
+    /// 0 for none.
+    pub timeout_ms: u32,
+    /// The bound of LIMIT in FT.SEARCH, at most [`RESULTS_MAX`].
+    pub results_max: usize,
+    pub cursor_idle_ms_max: u32,
+}
+
+impl Default for Defaults {
+    fn default() -> Defaults {
+        Defaults {
+            dialect: 1,
+            timeout_ms: TIMEOUT_MS_DEFAULT as u32,
+            results_max: RESULTS_MAX,
+            cursor_idle_ms_max: CURSOR_IDLE_MS_MAX as u32,
+        }
+    }
+}
+
+/// 0 stands for no limit, and becomes the time after the longest one.
+fn timeout_of(ms: u32) -> u64 {
+    u64::from(ms.wrapping_sub(1)) + 1
+}
+
 /// Options that can be resolved only after the query.
 type Deferred<'a> = Vec<(String, Words<'a>)>;
 
@@ -146,7 +173,7 @@ impl Request {
             highlighting: Highlighting::default(),
             profile: None,
             spelling: Spelling::default(),
-            default_dialect: 1,
+            defaults: Defaults::default(),
             sort: None,
             offset: 0,
             limit: 10,
@@ -161,17 +188,18 @@ impl Request {
 
     /// Parses the arguments after the index name.
     pub fn parse(schema: Arc<Schema>, command: Command, arguments: &[&[u8]]) -> Result<Request> {
-        Request::parse_in(1, schema, command, arguments)
+        Request::parse_in(Defaults::default(), schema, command, arguments)
     }
 
-    /// As [`Request::parse`], with the dialect for a query that names none.
+    /// As [`Request::parse`], with a server's settings.
     pub fn parse_in(
-        default_dialect: u8,
+        defaults: Defaults,
         schema: Arc<Schema>,
         command: Command,
         arguments: &[&[u8]],
     ) -> Result<Request> {
-        let mut request = Request { default_dialect, ..Request::new(schema, command) };
+        let timeout_ms = timeout_of(defaults.timeout_ms);
+        let mut request = Request { defaults, timeout_ms, ..Request::new(schema, command) };
         let mut words = Words(arguments);
         match command {
             _ if arguments.len() > 2 * CLAUSES_MAX => {
@@ -205,7 +233,7 @@ impl Request {
     /// Nodes read the same arguments alike if they have the same value.
     pub fn parser_id(&self) -> u64 {
         let db = self.labels.as_ref().map(|(db, _)| u64::from(*db));
-        let reading = u64::from(self.default_dialect - 1) | u64::from(self.scores_tags()) << 8;
+        let reading = u64::from(self.defaults.dialect - 1) | u64::from(self.scores_tags()) << 8;
         db.unwrap_or(self.schema.id ^ reading)
     }
 
@@ -316,7 +344,7 @@ impl Request {
     ) -> Result<(Options<'a>, Deferred<'a>)> {
         let (mut deferred, count) = (Deferred::new(), words.0.len());
         let mut options = Options {
-            dialect: if self.command == Command::Hybrid { 2 } else { self.default_dialect },
+            dialect: if self.command == Command::Hybrid { 2 } else { self.defaults.dialect },
             is_dialect_explicit: false,
             parameters: Vec::new(),
             language: self.schema.language,
@@ -389,7 +417,7 @@ impl Request {
         // A node with another default dialect must refuse a query whose meaning differs.
         let plan = |it: &Query| format!("{:?}{:?}{:?}", it.root, it.terms, it.tags);
         if first.as_ref().map(plan) != second.as_ref().map(plan) {
-            self.default_dialect = 2;
+            self.defaults.dialect = 2;
         }
         second
     }
@@ -428,7 +456,7 @@ impl Request {
             "SCORER" => self.scorer = words.choice(option, SCORERS)?,
             "BM25STD_TANH_FACTOR" => self.tanh_factor = words.number_in(option, 1, 10_000)?.into(),
             "PAYLOAD" => self.payload = words.value(option)?.into(),
-            "TIMEOUT" => self.timeout_ms = words.number::<u32>(option)?.wrapping_sub(1) as u64 + 1,
+            "TIMEOUT" => self.timeout_ms = timeout_of(words.number(option)?),
             "NOSORT" if self.command == Command::Hybrid => {}
             "ADDSCORES" | "WITHSCORES" | "WITHCURSOR" if self.command == Command::Hybrid => {
                 return Err(unsupported(&format!("{option} in FT.HYBRID")));
@@ -441,7 +469,8 @@ impl Request {
             _ if valkey::SHARD_OPTIONS.contains(&option) => {}
             "FORMAT" => words.choice(option, &[("STRING", ())])?,
             "WITHCURSOR" if self.command == Command::Aggregate => {
-                self.cursor = Some(CursorOptions::parse(words)?)
+                self.cursor =
+                    Some(CursorOptions::parse(words, self.defaults.cursor_idle_ms_max.into())?)
             }
             "HIGHLIGHT" | "SUMMARIZE" | "EXPLAINSCORE" if self.command != Command::Search => {
                 let is_hybrid = self.command == Command::Hybrid;
@@ -461,8 +490,10 @@ impl Request {
             "COUNT" => (self.offset, self.limit) = (0, 0),
             "LIMIT" => {
                 (self.offset, self.limit) = words.limit()?;
-                if self.offset.max(self.limit) > RESULTS_MAX {
-                    return Err(format!("LIMIT exceeds maximum of {RESULTS_MAX}"));
+                let is_search = self.command == Command::Search;
+                let most = if is_search { self.defaults.results_max } else { RESULTS_MAX };
+                if self.offset.max(self.limit) > most {
+                    return Err(format!("LIMIT exceeds maximum of {most}"));
                 }
             }
             "RETURN" => {
@@ -528,13 +559,13 @@ impl Column {
 }
 
 impl CursorOptions {
-    fn parse(words: &mut Words<'_>) -> Result<CursorOptions> {
-        let mut options = CursorOptions { count: 1000, idle_ms: CURSOR_IDLE_MS_MAX };
+    fn parse(words: &mut Words<'_>, idle_ms_max: u64) -> Result<CursorOptions> {
+        let mut options = CursorOptions { count: 1000, idle_ms: idle_ms_max };
         while let Some(option) = ["COUNT", "MAXIDLE"].into_iter().find(|it| words.accept(it)) {
             // redis-py sends MAXIDLE with a decimal point.
             match (option, words.number_in(option, 1.0, 1e18)?) {
                 ("COUNT", count) => options.count = count as usize,
-                (_, idle_ms) => options.idle_ms = CURSOR_IDLE_MS_MAX.min(idle_ms as u64),
+                (_, idle_ms) => options.idle_ms = idle_ms_max.min(idle_ms as u64),
             }
         }
         Ok(options)

@@ -13,7 +13,7 @@ use crate::hash::Hasher64;
 use crate::image::{self, STRING};
 use crate::keyspace::entry::{Entry, Value};
 use crate::keyspace::shard::Shard;
-use crate::limits::{DATABASE_COUNT, EMBEDDED_STRING_BYTES_MAX, PREFETCHED_KEYS_MAX};
+use crate::limits::{EMBEDDED_STRING_BYTES_MAX, PREFETCHED_KEYS_MAX};
 use crate::settings::Settings;
 use crate::slot::{shard_of_slot, slot_of};
 use crate::table::{Probe, Table};
@@ -95,13 +95,14 @@ impl Loader {
         shard_count: usize,
         hasher: Hasher64,
         limits: EncodingLimits,
-        contents: Contents,
+        mut contents: Contents,
         bytes: u64,
     ) -> Loader {
         let capacity_max = usize::try_from(bytes / RECORD_BYTES_MIN).unwrap_or(usize::MAX);
         let mut shard = Box::new(Shard::new(id, hasher.clone()));
-        for (database, keys) in shard.databases.iter_mut().zip(contents.keys) {
-            let capacity = usize::try_from(keys).unwrap_or(usize::MAX).min(capacity_max);
+        for (db, keys) in (0..).zip(contents.own_counts()).filter(|(_, keys)| **keys > 0) {
+            let capacity = usize::try_from(*keys).unwrap_or(usize::MAX).min(capacity_max);
+            let database = shard.databases.open(db, &mut shard.data_bytes);
             database.table.main = Table::with_room(hasher.clone(), capacity);
         }
         Loader {
@@ -136,7 +137,7 @@ impl Loader {
                 Record::Whole { head, kind, content } => {
                     self.validate_head(&head, offset)?;
                     let hash = self.hasher.hash(head.key);
-                    self.shard.databases[usize::from(head.db)].table.main.prefetch_segment(hash);
+                    self.shard.databases[head.db].table.main.prefetch_segment(hash);
                     batch.push(PendingKey { offset, hash, head, kind, content });
                     if batch.len() == PREFETCHED_KEYS_MAX {
                         self.insert_batch(&mut batch)?;
@@ -176,10 +177,10 @@ impl Loader {
         if !self.unfinished.is_empty() {
             return Err(LoadError::Incomplete { what: "incomplete value" });
         }
-        for (database, keys) in self.shard.databases.iter().zip(self.contents.keys) {
-            if database.len() as u64 != keys {
-                return Err(LoadError::Incomplete { what: "key count mismatch" });
-            }
+        let mut loaded = Contents::default();
+        self.shard.databases().for_each(|(db, database)| loaded.add(db, database.len() as u64));
+        if loaded != self.contents {
+            return Err(LoadError::Incomplete { what: "key count mismatch" });
         }
         if self.shard.system.records.revision() < self.shard.system.records.count() as u64 {
             return Err(LoadError::Incomplete { what: "the system records lack their revision" });
@@ -201,9 +202,6 @@ impl Loader {
     }
 
     fn validate_head(&self, head: &Head<'_>, offset: usize) -> Result<(), LoadError> {
-        if usize::from(head.db) >= DATABASE_COUNT {
-            return Err(self.invalid_record(offset, "there is no such database"));
-        }
         let count = self.shard_count;
         if count > 1 && shard_of_slot(slot_of(head.key), count) != usize::from(self.shard.id()) {
             return Err(self.invalid_record(offset, "the key belongs to another shard"));
@@ -217,7 +215,7 @@ impl Loader {
         batch: &mut SmallVec<PendingKey<'_>, PREFETCHED_KEYS_MAX>,
     ) -> Result<(), LoadError> {
         for PendingKey { hash, head, .. } in batch.iter() {
-            self.shard.databases[usize::from(head.db)].table.main.prefetch_chunk(*hash);
+            self.shard.databases[head.db].table.main.prefetch_chunk(*hash);
         }
         for PendingKey { offset, hash, head, kind, content } in batch.drain(..) {
             let Head { key, expires_at_ms, .. } = head;
@@ -255,7 +253,7 @@ impl Loader {
         self.has_new_values |= self.settings.loading_bytes_max().is_some()
             && entry.resident().is_some_and(|it| self.settings.tiering.admits(entry.key(), it));
         self.shard.add_dependents(db, &entry);
-        let database = &mut self.shard.databases[usize::from(db)];
+        let database = self.shard.databases.open(db, &mut self.shard.data_bytes);
         let (bytes, expires_at_ms) = (entry.memory_bytes(), entry.expires_at_ms());
         match database.table.main.probe(hash, entry.key()) {
             Probe::Vacant(vacant) => vacant.insert(entry),

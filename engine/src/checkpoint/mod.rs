@@ -118,7 +118,7 @@ impl Shard {
     pub(crate) fn before_patch(&mut self, db: u16, hash: u64, key: &[u8], range: Range<usize>) {
         self.before_change(db, hash, key);
         let Some(walker) = &mut self.walker else { return };
-        let database = &self.databases[usize::from(db)];
+        let database = &self.databases[db];
         if let Some(ValueRef::Raw(text)) =
             database.table.get(hash, key).and_then(|it| it.resident())
         {
@@ -129,7 +129,7 @@ impl Shard {
     /// Call before reinserting a removed key under a new name.
     pub(crate) fn before_rename(&mut self, db: u16, from: &[u8], to: &[u8]) {
         if let Some(walker) = &mut self.walker {
-            walker.rename(&self.databases[usize::from(db)], from, to);
+            walker.rename(&self.databases[db], from, to);
         }
     }
 
@@ -142,7 +142,7 @@ impl Shard {
         limits: &EncodingLimits,
     ) {
         if let Some(walker) = &mut self.walker {
-            walker.settle(&self.databases[usize::from(db)], key, value, limits);
+            walker.settle(&self.databases[db], key, value, limits);
         }
     }
 }

@@ -166,7 +166,7 @@ impl Packer {
     /// Returns the key's shard.
     fn count_key(&mut self, head: Head<'_>) -> usize {
         let shard_index = shard_of_slot(slot_of(head.key), self.shards.len());
-        self.shards[shard_index].0.keys[usize::from(head.db)] += 1;
+        self.shards[shard_index].0.add(head.db, 1);
         shard_index
     }
 }

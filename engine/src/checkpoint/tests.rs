@@ -13,7 +13,7 @@ use crate::hash::Hasher64;
 use crate::keyspace::{Shards, Space};
 use crate::limits::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_PIECE_BYTES, CHECKPOINT_WAITING_BYTES_MAX,
-    CHECKPOINT_WHOLE_BYTES_MAX, DATABASE_COUNT,
+    CHECKPOINT_WHOLE_BYTES_MAX,
 };
 use crate::replay::apply::apply;
 use crate::reply::{Protocol, Reply};
@@ -22,6 +22,8 @@ use crate::settings::Settings;
 use crate::tier::{Mode, Task, Tiering};
 use crate::value::walk::Piece;
 
+/// The last two share a count in the checkpoint's contents.
+const DATABASES: [u16; 3] = [0, 16, u16::MAX];
 const START_MS: i64 = 1_767_225_600_000;
 
 struct World {
@@ -46,6 +48,7 @@ impl World {
     fn new(shard_count: usize, seed: u64) -> World {
         let shards = shards(shard_count, [seed, 2, 3, 4]);
         let mut settings = Settings::default();
+        settings.databases.count = crate::limits::DATABASES_MAX;
         let limits = &mut settings.encoding;
         limits.hash_max_listpack_entries = 8;
         limits.set_max_listpack_entries = 8;
@@ -163,10 +166,10 @@ impl World {
     }
 
     fn act(&mut self, keys: u64, spread: u64) {
-        let db = if self.below(4) == 0 { self.below(3) as u16 } else { 0 };
+        let db = if self.below(4) == 0 { DATABASES[self.below(3) as usize] } else { 0 };
         let (key, other) = (self.key(keys), self.key(keys));
         let (x, y) = (self.below(12), self.below(12));
-        let (to, at) = (self.below(3), self.below(1500));
+        let (to, at) = (DATABASES[self.below(3) as usize], self.below(1500));
         let line = match self.below(75) {
             0..4 => format!("SET {key} {}", self.text(40)),
             4..6 => format!("SET {key} {}", self.text(3000)),
@@ -200,7 +203,7 @@ impl World {
             46..48 => format!("RENAME {key} {other}"),
             48 => format!("COPY {key} {other} DB {to} REPLACE"),
             49 => format!("MOVE {key} {to}"),
-            50 => format!("SWAPDB {to} {}", x % 3),
+            50 => format!("SWAPDB {to} {}", DATABASES[x as usize % 3]),
             51 => "FLUSHDB".into(),
             52 => format!("SUNIONSTORE {other} {key} {other}"),
             53 => format!("GETDEL {key}"),
@@ -225,6 +228,7 @@ impl World {
             return;
         }
         self.run(db, &line);
+        self.shard().drop_empty_databases();
         self.shard().free_slice(100);
     }
 
@@ -377,7 +381,7 @@ fn checkpoint_once(world: &mut World, keys: u64, spread: u64, may_abandon: bool)
         apply(&mut loaded, 0, &world.settings, payload).expect("the effects fit");
     }
     assert_eq!(state_of(&mut loaded), world.state(), "loaded with the effects, and now");
-    for db in 0..DATABASE_COUNT as u16 {
+    for db in world.shards.get(0).unwrap().database_numbers() {
         let (one, other) = (loaded.get(0), world.shards.get(0));
         let volatile = |shard: Option<&Shard>| shard.map(|s| s.database(db).volatile());
         assert_eq!(volatile(one), volatile(other));
@@ -482,10 +486,10 @@ fn records_are_as_the_format_says() {
         \x09\xac\x02\x02\x01\x02\x01a\
         \x0a\xac\x02";
     assert_eq!(out, expected);
-    let contents = Contents { keys: [1, 200, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7] };
+    let contents = Contents { keys: [1, 200, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7, 0] };
     let expected = b"\x01\x10\x01\xc8\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\x07";
     assert_eq!(contents.encode(), expected);
-    assert!(Contents::decode(b"\x02\0").is_err(), "a newer version");
+    assert!(Contents::decode(b"\x03\0").is_err(), "a newer version");
     assert!(Contents::decode(b"\x01\x05\0").is_err(), "too short");
 }
 

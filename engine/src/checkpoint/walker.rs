@@ -16,9 +16,10 @@ use super::output::Output;
 use super::record::{self, Head};
 use super::text::TextWalk;
 use crate::image;
+use crate::keyspace::databases::Databases;
 use crate::keyspace::entry::{Entry, Value, ValueMut, ValueRef};
 use crate::keyspace::shard::Database;
-use crate::limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_WHOLE_BYTES_MAX, DATABASE_COUNT};
+use crate::limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_WHOLE_BYTES_MAX};
 use crate::system::Records;
 use crate::types::Extension;
 use crate::types::image::Pieces;
@@ -55,24 +56,24 @@ struct ValueWalk {
 pub(crate) struct Walker {
     index: u64,
     contents: Contents,
-    /// Keys taken so far, by database.
-    taken: [u64; DATABASE_COUNT],
+    /// Keys taken so far.
+    taken: Contents,
     output: Output,
     /// The system records, and the position of the next, until all are written.
     system: Option<(Records, usize)>,
-    /// The walk's current database, and its table cursor.
-    database: u16,
+    /// The origins that are not done. The last is the current one, and has the table cursor.
+    origins: Vec<u16>,
     cursor: u64,
     /// Large values still in the keyspace, by database origin and current key.
-    walks: Vec<BTreeMap<Box<[u8]>, ValueWalk>>,
+    walks: BTreeMap<u16, BTreeMap<Box<[u8]>, ValueWalk>>,
     /// Large values that were deleted or replaced meanwhile.
     orphans: Vec<(ValueWalk, Value)>,
     /// Memory used by `orphans`.
     orphan_bytes: usize,
     /// Large extension values, with their ids.
     snapshots: Vec<(u64, Pieces)>,
-    /// Databases that were flushed meanwhile.
-    flushed: Vec<Database>,
+    /// Databases that were flushed meanwhile, by origin.
+    flushed: BTreeMap<u16, Database>,
     last_id: u64,
     /// Work done in the current slice or, between slices, forced by writes.
     work: usize,
@@ -91,27 +92,29 @@ pub(crate) enum Left {
 
 impl Walker {
     /// Begins a walk over the databases as of log index `index`.
-    pub(crate) fn begin(index: u64, databases: &mut [Database], system: &Records) -> Walker {
-        let mut contents = Contents::default();
-        for (db, database) in databases.iter_mut().enumerate() {
-            contents.keys[db] = database.len() as u64;
-            database.checkpoint_db = Some(db as u16);
+    pub(crate) fn begin(index: u64, databases: &mut Databases, system: &Records) -> Walker {
+        let (mut contents, mut origins) = (Contents::default(), Vec::new());
+        for (db, database) in databases.iter_mut() {
+            contents.add(db, database.len() as u64);
+            origins.push(db);
+            database.checkpoint_db = Some(db);
             assert!(database.table.parts().is_empty(), "a divided shard has no checkpoints");
             database.table.main.begin_walk();
         }
+        origins.reverse();
         Walker {
             index,
             contents,
-            taken: [0; DATABASE_COUNT],
+            taken: Contents::default(),
             output: Output::default(),
             system: (system.revision() > 0).then(|| (system.clone(), 0)),
-            database: 0,
+            origins,
             cursor: 0,
-            walks: (0..DATABASE_COUNT).map(|_| BTreeMap::new()).collect(),
+            walks: BTreeMap::new(),
             orphans: Vec::new(),
             orphan_bytes: 0,
             snapshots: Vec::new(),
-            flushed: Vec::new(),
+            flushed: BTreeMap::new(),
             last_id: 0,
             work: 0,
             scratch: Vec::new(),
@@ -129,7 +132,7 @@ impl Walker {
     }
 
     pub(crate) fn keys_taken(&self) -> u64 {
-        self.taken.iter().sum()
+        self.taken.keys.iter().sum()
     }
 
     pub(crate) fn output(&mut self) -> &mut Output {
@@ -138,18 +141,18 @@ impl Walker {
 
     /// Memory of deleted data that the walk still needs.
     pub(crate) fn kept_bytes(&self) -> usize {
-        self.orphan_bytes + self.flushed.iter().map(Database::memory_bytes).sum::<usize>()
+        self.orphan_bytes + self.flushed.values().map(Database::memory_bytes).sum::<usize>()
     }
 
     /// Whether the whole snapshot was written.
     pub(crate) fn is_sound(&self) -> bool {
         !self.broken
             && !self.stored.is_waiting()
-            && self.taken == self.contents.keys
-            && usize::from(self.database) == DATABASE_COUNT
+            && self.taken == self.contents
+            && self.origins.is_empty()
             && self.orphans.is_empty()
             && self.snapshots.is_empty()
-            && self.walks.iter().all(BTreeMap::is_empty)
+            && self.walks.values().all(BTreeMap::is_empty)
     }
 
     /// Bytes of work forced by writes since the last slice or call.
@@ -160,7 +163,7 @@ impl Walker {
     /// Does about `budget_bytes` of work. Appends data that can be freed to `left`.
     pub(crate) fn slice(
         &mut self,
-        databases: &mut [Database],
+        databases: &mut Databases,
         limits: &EncodingLimits,
         budget_bytes: usize,
         left: &mut Vec<Left>,
@@ -224,14 +227,16 @@ impl Walker {
         true
     }
 
-    fn step_value(&mut self, databases: &mut [Database], limits: &EncodingLimits) -> bool {
-        let Some(origin) = self.walks.iter().position(|walks| !walks.is_empty()) else {
-            return false;
+    fn step_value(&mut self, databases: &mut Databases, limits: &EncodingLimits) -> bool {
+        let Some(mut walks) = self.walks.first_entry() else { return false };
+        let origin = *walks.key();
+        let Some((key, mut walk)) = walks.get_mut().pop_first() else {
+            walks.remove();
+            return true;
         };
-        let Some((key, mut walk)) = self.walks[origin].pop_first() else { return false };
         // Moved out temporarily, so that `self` can be borrowed.
         let mut flushed = std::mem::take(&mut self.flushed);
-        let database = find(origin as u16, databases, &mut flushed);
+        let database = find(origin, databases, &mut flushed);
         let entry = database.and_then(|database| {
             let Database { table, entry_bytes, .. } = database;
             table.get_mut(table.hash(&key), &key).map(|entry| (entry, entry_bytes))
@@ -240,7 +245,7 @@ impl Walker {
             Some((entry, entry_bytes)) => {
                 *entry_bytes -= entry.memory_bytes();
                 if self.write_piece(&mut walk, entry.representation_mut(), limits) {
-                    self.walks[origin].insert(key, walk);
+                    self.walks.entry(origin).or_default().insert(key, walk);
                 }
                 *entry_bytes += entry.memory_bytes();
             }
@@ -252,14 +257,11 @@ impl Walker {
 
     fn step_table(
         &mut self,
-        databases: &mut [Database],
+        databases: &mut Databases,
         budget_bytes: usize,
         left: &mut Vec<Left>,
     ) -> bool {
-        let origin = self.database;
-        if usize::from(origin) >= DATABASE_COUNT {
-            return false;
-        }
+        let Some(&origin) = self.origins.last() else { return false };
         let mut flushed = std::mem::take(&mut self.flushed);
         let next = match find(origin, databases, &mut flushed) {
             Some(database) => {
@@ -278,15 +280,15 @@ impl Walker {
         match next {
             Some(cursor) => self.cursor = cursor,
             // Finish this database's large values first.
-            None if !self.walks[usize::from(origin)].is_empty() => {}
+            None if self.walks.contains_key(&origin) => {}
             None => {
-                self.database = origin + 1;
+                self.origins.pop();
                 self.cursor = 0;
-                if let Some(database) = find(origin, databases, &mut []) {
+                if let Some(database) = self.flushed.remove(&origin) {
+                    left.push(Left::Database(database));
+                } else if let Some(database) = find(origin, databases, &mut self.flushed) {
                     database.table.main.end_walk();
                 }
-                let done = self.flushed.iter().position(|d| d.checkpoint_db == Some(origin));
-                left.extend(done.map(|at| Left::Database(self.flushed.swap_remove(at))));
             }
         }
         true
@@ -301,12 +303,12 @@ impl Walker {
 
     /// Writes a key as it is now, or announces it if it is large.
     fn take(&mut self, origin: u16, entry: &mut Entry) {
-        self.taken[usize::from(origin)] += 1;
+        self.taken.add(origin, 1);
         self.work += KEY_WORK_BYTES;
         if !self.take_stored(origin, entry)
             && let Some(walk) = self.write_or_announce(origin, entry.expires_at_ms(), entry)
         {
-            self.walks[usize::from(origin)].insert(entry.key().into(), walk);
+            self.walks.entry(origin).or_default().insert(entry.key().into(), walk);
         }
     }
 
@@ -406,8 +408,7 @@ impl Walker {
         text: &[u8],
         range: std::ops::Range<usize>,
     ) {
-        let Some(origin) = database.checkpoint_db else { return };
-        if let Some(walk) = self.walks[usize::from(origin)].get_mut(key)
+        if let Some(walk) = self.walks_of(database).and_then(|walks| walks.get_mut(key))
             && let Some(walk) = &mut walk.text
         {
             walk.copy_before(text, range.start, range.end);
@@ -416,8 +417,7 @@ impl Walker {
 
     /// Retains a deleted value that is not fully written, or else returns it.
     pub(crate) fn keep(&mut self, database: &Database, key: &[u8], value: Value) -> Option<Value> {
-        let Some(origin) = database.checkpoint_db else { return Some(value) };
-        match self.walks[usize::from(origin)].remove(key) {
+        match self.walks_of(database).and_then(|walks| walks.remove(key)) {
             Some(walk) => {
                 self.orphan_bytes += value.memory_bytes();
                 self.orphans.push((walk, value));
@@ -428,9 +428,9 @@ impl Walker {
     }
 
     pub(crate) fn rename(&mut self, database: &Database, from: &[u8], to: &[u8]) {
-        let Some(origin) = database.checkpoint_db else { return };
-        let walks = &mut self.walks[usize::from(origin)];
-        if let Some(walk) = walks.remove(from) {
+        if let Some(walks) = self.walks_of(database)
+            && let Some(walk) = walks.remove(from)
+        {
             walks.insert(to.into(), walk);
         }
     }
@@ -444,27 +444,29 @@ impl Walker {
         value: &mut Value,
         limits: &EncodingLimits,
     ) {
-        let Some(origin) = database.checkpoint_db else { return };
-        if let Some(mut walk) = self.walks[usize::from(origin)].remove(key) {
+        if let Some(mut walk) = self.walks_of(database).and_then(|walks| walks.remove(key)) {
             while self.write_piece(&mut walk, value.as_mut(), limits) {}
         }
     }
 
     /// Retains a flushed database that is not fully written, or else returns it.
     pub(crate) fn keep_database(&mut self, database: Database) -> Option<Database> {
-        if database.checkpoint_db.is_some_and(|origin| origin >= self.database) {
-            self.flushed.push(database);
-            return None;
+        match database.checkpoint_db.zip(self.origins.last()) {
+            Some((origin, current)) if origin >= *current => self.flushed.insert(origin, database),
+            _ => Some(database),
         }
-        Some(database)
+    }
+
+    fn walks_of(&mut self, database: &Database) -> Option<&mut BTreeMap<Box<[u8]>, ValueWalk>> {
+        self.walks.get_mut(&database.checkpoint_db?)
     }
 
     /// Ends the walk, finished or not.
-    pub(crate) fn end(self, databases: &mut [Database], limits: &EncodingLimits) -> Vec<Left> {
+    pub(crate) fn end(self, databases: &mut Databases, limits: &EncodingLimits) -> Vec<Left> {
         let mut flushed = self.flushed;
-        for (origin, walks) in self.walks.into_iter().enumerate() {
+        for (origin, walks) in self.walks {
             for (key, _) in walks {
-                let Some(database) = find(origin as u16, databases, &mut flushed) else { continue };
+                let Some(database) = find(origin, databases, &mut flushed) else { continue };
                 let Database { table, entry_bytes, .. } = database;
                 if let Some(entry) = table.get_mut(table.hash(&key), &key) {
                     *entry_bytes -= entry.memory_bytes();
@@ -473,23 +475,28 @@ impl Walker {
                 }
             }
         }
-        for database in databases {
+        for (_, database) in databases.iter_mut() {
             database.checkpoint_db = None;
             database.table.main.end_walk();
         }
         let values = self.orphans.into_iter().map(|(_, value)| Left::Value(value));
         let snapshots = self.snapshots.into_iter().map(|it| Left::Snapshot(it.1.into_snapshot()));
-        values.chain(snapshots).chain(flushed.into_iter().map(Left::Database)).collect()
+        values.chain(snapshots).chain(flushed.into_values().map(Left::Database)).collect()
     }
 }
 
 /// Finds the database that had number `origin` when the walk began.
 fn find<'a>(
     origin: u16,
-    databases: &'a mut [Database],
-    flushed: &'a mut [Database],
+    databases: &'a mut Databases,
+    flushed: &'a mut BTreeMap<u16, Database>,
 ) -> Option<&'a mut Database> {
-    databases.iter_mut().chain(flushed).find(|database| database.checkpoint_db == Some(origin))
+    let has_origin = |database: &Database| database.checkpoint_db == Some(origin);
+    if has_origin(&databases[origin]) {
+        return Some(&mut databases[origin]);
+    }
+    let swapped = databases.iter_mut().map(|(_, database)| database);
+    flushed.get_mut(&origin).into_iter().chain(swapped).find(|database| has_origin(database))
 }
 
 fn next_piece(walk: &mut ValueWalk, value: &mut ValueMut<'_>) -> Option<Piece> {

@@ -7,9 +7,8 @@ use super::generic::encoding_of;
 use super::parse::integer;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, NOT_POSITIVE, SYNTAX};
 use crate::image;
-use crate::keyspace::digest::{Digest, digest_of_key, digest_of_value, try_digest_of_database};
+use crate::keyspace::digest::{Digest, digest_of_key, digest_of_value, try_digest_of_shard};
 use crate::keyspace::{Expiry, ValueRef};
-use crate::limits::DATABASE_COUNT;
 
 pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
@@ -75,10 +74,8 @@ pub fn digest(call: &mut Call<'_, '_>) -> CommandResult {
     let mut sum = Digest::default();
     for shard in call.space.shards.held_mut() {
         shard.observe_all();
-        for db in 0..DATABASE_COUNT as u16 {
-            sum ^= try_digest_of_database(shard, db)
-                .map_err(|_| CommandError::new(crate::tier::UNREADABLE))?;
-        }
+        sum ^=
+            try_digest_of_shard(shard).map_err(|_| CommandError::new(crate::tier::UNREADABLE))?;
     }
     call.reply.simple(&sum.to_string());
     Ok(())
@@ -110,7 +107,7 @@ pub fn reload(call: &mut Call<'_, '_>) -> CommandResult {
     let now_ms = call.space.now_ms();
     let limits = call.space.settings.encoding;
     for shard in call.space.shards.held_mut() {
-        for db in 0..DATABASE_COUNT as u16 {
+        for db in shard.database_numbers() {
             shard.delete_due(db, now_ms);
             let before = digest_in_memory(shard, db);
             let read = shard.rebuild(db, &limits);

@@ -5,7 +5,6 @@ use super::parse;
 use super::scan::type_of;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
 use crate::keyspace::ValueRef;
-use crate::limits::DATABASE_COUNT;
 use crate::number;
 pub(crate) use crate::types::value::encoding_of;
 
@@ -99,7 +98,7 @@ pub fn copy(call: &mut Call<'_, '_>) -> CommandResult {
             replace = true;
         } else if args.is(at, "db") && at + 1 < args.len() {
             at += 1;
-            db = parse::database(args.at(at))?;
+            db = parse::database(args.at(at), call.space.settings.databases)?;
         } else {
             return Err(SYNTAX);
         }
@@ -126,7 +125,7 @@ pub fn copy(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub(crate) fn move_(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, from) = (call.args.at(1), call.space.db());
-    let db = parse::database(call.args.at(2))?;
+    let db = parse::database(call.args.at(2), call.space.settings.databases)?;
     if db == from {
         return Err(CommandError::new("ERR source and destination objects are the same"));
     }
@@ -228,9 +227,7 @@ pub fn flushdb(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn flushall(call: &mut Call<'_, '_>) -> CommandResult {
     check_flush_option(call)?;
     super::search::drop_all(&mut call.space)?;
-    for db in 0..DATABASE_COUNT as u16 {
-        call.space.in_database(db).flush_database();
-    }
+    call.space.flush_all_databases();
     call.space.begin_tombstones();
     call.space.shards.record_flush();
     call.reply.ok();
@@ -247,11 +244,8 @@ pub fn swapdb(call: &mut Call<'_, '_>) -> CommandResult {
     };
     let a = parse(call.args.at(1), "ERR invalid first DB index")?;
     let b = parse(call.args.at(2), "ERR invalid second DB index")?;
-    let in_range = |db: i32| usize::try_from(db).is_ok_and(|db| db < DATABASE_COUNT);
-    if !in_range(a) || !in_range(b) {
-        return Err(CommandError::new("ERR DB index is out of range"));
-    }
-    call.space.swap_databases(a as u16, b as u16);
+    let databases = call.space.settings.databases;
+    call.space.swap_databases(databases.check(a)?, databases.check(b)?);
     call.space.shards.record_flush();
     call.reply.ok();
     Ok(())

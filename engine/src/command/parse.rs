@@ -1,21 +1,22 @@
 //! Parsers that many commands share.
 
 use crate::error::{CommandError, NOT_32_BITS, NOT_A_FLOAT, NOT_AN_INTEGER, invalid_expire};
-use crate::limits::DATABASE_COUNT;
 use crate::number;
 use crate::number::extended::Extended;
+use crate::settings::DatabaseCount;
 
 pub fn integer(text: &[u8]) -> Result<i64, CommandError> {
     number::parse_i64(text).ok_or(NOT_AN_INTEGER)
 }
 
 /// Parses and range-checks a database number.
-pub fn database(text: &[u8]) -> Result<u16, CommandError> {
-    let index = i32::try_from(integer(text)?).map_err(|_| NOT_32_BITS)?;
-    match usize::try_from(index) {
-        Ok(index) if index < DATABASE_COUNT => Ok(index as u16),
-        _ => Err(CommandError::new("ERR DB index is out of range")),
-    }
+pub fn database(text: &[u8], databases: DatabaseCount) -> Result<u16, CommandError> {
+    databases.check(i32::try_from(integer(text)?).map_err(|_| NOT_32_BITS)?)
+}
+
+/// The database that an argument names, if the setting `databases` is high enough.
+pub fn possible_database(text: &[u8]) -> Option<u16> {
+    number::parse_i64(text)?.try_into().ok()
 }
 
 pub fn float(text: &[u8]) -> Result<f64, CommandError> {

@@ -168,10 +168,10 @@ pub(super) fn encode_cursor(shards: &Shards, (shard, position): (usize, u64)) ->
     }
 }
 
-/// As [`further_shards`], but only the keys of these databases count.
+/// The shards after `first` that a scan may reach. Only the keys of `db` count, if it is known.
 pub fn further_shards_in(
     shards: &Shards,
-    databases: std::ops::Range<u16>,
+    db: Option<u16>,
     first: usize,
     args: Args<'_>,
 ) -> std::ops::Range<usize> {
@@ -181,7 +181,7 @@ pub fn further_shards_in(
     let later_shards = first + 1..shards.count();
     let keys = shards
         .held()
-        .map(|shard| databases.clone().map(|db| shard.database(db).len()).sum::<usize>());
+        .map(|shard| db.map_or_else(|| shard.key_count() as usize, |db| shard.database(db).len()));
     let (held_count, keys) =
         keys.fold((0, 0), |(held_count, all), keys| (held_count + 1, all + keys));
     let count = parse_options(args, 2, Scanned::Keys).map_or(0, |options| options.count);

@@ -1,13 +1,12 @@
 //! The FT commands that the engine runs. Queries come here only from transactions and scripts,
 //! which hold all shards. Otherwise the server sends them to the shards' cores.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use search::Budget;
 use search::aggregate::OVER_BUDGET;
-use search::limits::{
-    CURSOR_IDLE_MS_MAX, MEMORY_CHECK_BYTES, RESULT_BYTES_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT,
-};
+use search::limits::{MEMORY_CHECK_BYTES, RESULT_BYTES_MAX, TIMEOUT_MS_DEFAULT};
 use search::request::{Command, Request};
 use search::rows::Partial;
 use search::scan::Cutoff;
@@ -57,10 +56,24 @@ pub fn deletes_documents(spec: &CommandSpec, args: Args<'_>) -> bool {
     spec.name == "ft.dropindex" && args.len() == 3 && args.is(2, "dd")
 }
 
-/// The valid value of FT.CONFIG SET DEFAULT_DIALECT, which runs as CONFIG SET.
-pub fn new_default_dialect<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
+/// The options of FT.CONFIG that are settings of the server, with their names there and their values.
+const CONFIG_SETTINGS: [(&str, &str, RangeInclusive<i64>); 4] = [
+    ("DEFAULT_DIALECT", "search-default-dialect", 1..=4),
+    ("TIMEOUT", "search-timeout", 0..=i64::MAX),
+    ("MAXSEARCHRESULTS", "search-max-search-results", -1..=i64::MAX),
+    ("CURSOR_MAX_IDLE", "search-cursor-max-idle", 1..=i64::MAX),
+];
+
+/// Applications loosen these limits of Redis. They do not exist here, so every value is met.
+const ABSENT_LIMITS: [&str; 4] =
+    ["MAXAGGREGATERESULTS", "MAXEXPANSIONS", "MAXPREFIXEXPANSIONS", "MINPREFIX"];
+
+/// The setting of a valid FT.CONFIG SET, which runs as CONFIG SET.
+pub fn changed_setting(spec: &CommandSpec, args: Args<'_>) -> Option<&'static str> {
     let is_set = spec.name == "ft.config" && args.len() == 4 && args.is(1, "set");
-    args.get(3).filter(|it| is_set && args.is(2, "default_dialect") && matches!(it, [b'1'..=b'4']))
+    let value = parse_i64(args.get(3).filter(|_| is_set)?)?;
+    let mut options = CONFIG_SETTINGS.iter();
+    options.find(|(name, _, range)| args.is(2, name) && range.contains(&value)).map(|it| it.1)
 }
 
 pub fn query(call: &mut Call<'_, '_>, command: Command) -> CommandResult {
@@ -229,47 +242,60 @@ pub fn explain(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Reports Redis's settings. SET accepts only their present values, except for
-/// [`new_default_dialect`].
+/// Reports Redis's settings. A SET comes here unless it has a [`changed_setting`], or from a script.
 pub fn config(call: &mut Call<'_, '_>) -> CommandResult {
-    let args = call.args;
+    let (args, search) = (call.args, call.space.settings.search);
     let mut all = vec![
-        ("DEFAULT_DIALECT", call.space.settings.search_dialect.to_string()),
+        ("DEFAULT_DIALECT", search.dialect.to_string()),
         ("ON_TIMEOUT", "fail".into()),
-        ("TIMEOUT", TIMEOUT_MS_DEFAULT.to_string()),
-        ("MAXSEARCHRESULTS", RESULTS_MAX.to_string()),
-        ("CURSOR_MAX_IDLE", CURSOR_IDLE_MS_MAX.to_string()),
+        ("TIMEOUT", search.timeout_ms.to_string()),
+        ("MAXSEARCHRESULTS", search.results_max.to_string()),
+        ("CURSOR_MAX_IDLE", search.cursor_idle_ms_max.to_string()),
     ];
     all.retain(|(name, _)| args.at(2) == b"*" || args.at(2).eq_ignore_ascii_case(name.as_bytes()));
-    match &all[..] {
-        [(_, value)] if args.is(1, "set") && args.len() == 4 && args.is(3, value) => {
-            call.reply.ok()
+    if !args.is(1, "get") {
+        let is_set = args.is(1, "set") && args.len() == 4;
+        if !is_set || !matches!(&all[..], [(_, value)] if args.is(3, value)) {
+            check_config_change(args, is_set)?;
         }
-        _ if args.is(1, "get") => {
-            if call.reply.is_resp3() {
-                call.reply.map(all.len())
-            } else {
-                call.reply.array(all.len())
-            }
-            for (name, value) in &all {
-                if !call.reply.is_resp3() {
-                    call.reply.array(2);
-                }
-                call.reply.simple(name);
-                call.reply.bulk(value.as_bytes());
-            }
+        call.reply.ok();
+        return Ok(());
+    }
+    if call.reply.is_resp3() {
+        call.reply.map(all.len())
+    } else {
+        call.reply.array(all.len())
+    }
+    for (name, value) in &all {
+        if !call.reply.is_resp3() {
+            call.reply.array(2);
         }
-        [("DEFAULT_DIALECT", _)] if args.is(1, "set") && args.len() == 4 => {
-            return Err(CommandError::new(match parse_i64(args.at(3)) {
-                None => "Could not convert argument to expected type",
-                Some(..1) => "Value is outside acceptable bounds",
-                Some(5..) => "Default dialect version cannot be higher than 4",
-                Some(_) => "FT.CONFIG SET in a script is not supported",
-            }));
-        }
-        _ => return Err(CommandError::new("FT.CONFIG SET is supported only for DEFAULT_DIALECT")),
+        call.reply.simple(name);
+        call.reply.bulk(value.as_bytes());
     }
     Ok(())
+}
+
+/// Succeeds only for a limit that does not exist here.
+fn check_config_change(args: Args<'_>, is_set: bool) -> CommandResult {
+    let setting = CONFIG_SETTINGS.iter().find(|(name, ..)| args.is(2, name));
+    if !is_set || setting.is_none() && !ABSENT_LIMITS.iter().any(|name| args.is(2, name)) {
+        let names = CONFIG_SETTINGS.map(|(name, ..)| name).join(", ");
+        return Err(CommandError::from_text(format!(
+            "FT.CONFIG SET is supported only for {names}"
+        )));
+    }
+    Err(CommandError::new(match (parse_i64(args.at(3)), setting) {
+        (None, _) => "Could not convert argument to expected type",
+        (Some(_), None) => return Ok(()),
+        (Some(value), Some((.., range))) if value < *range.start() => {
+            "Value is outside acceptable bounds"
+        }
+        (Some(5..), Some(("DEFAULT_DIALECT", ..))) => {
+            "Default dialect version cannot be higher than 4"
+        }
+        _ => "FT.CONFIG SET in a script is not supported",
+    }))
 }
 
 /// Work that exceeds the call's bound makes the command large, so that it runs again on a thread.
@@ -385,6 +411,6 @@ impl crate::settings::Settings {
             let query = super::series::query::Query::parse(db, args)?;
             return Ok(search::request::Request::for_labels(db, query));
         }
-        self.catalog.request_in(self.search_dialect, command, db, args)
+        self.catalog.request_in(self.search, command, db, args)
     }
 }

@@ -9,7 +9,6 @@ use super::table;
 use crate::args::OwnedArgs;
 use crate::hash::Hasher64;
 use crate::keyspace::{Shard, Shards, Space, ValueRef};
-use crate::limits::DATABASE_COUNT;
 use crate::replay::apply::apply;
 use crate::reply::{Protocol, Reply};
 use crate::rng::Rng;
@@ -251,7 +250,7 @@ impl Fixture {
 pub(crate) fn contents(shards: &Shards) -> Contents {
     let mut contents = Contents::new();
     for shard in shards.held() {
-        for db in 0..DATABASE_COUNT as u16 {
+        for db in shard.database_numbers() {
             for entry in shard.database(db).table.iter() {
                 let value = entry.with_value(describe).expect("every value can be read");
                 contents.insert((db, entry.key().to_vec()), (value, entry.expires_at_ms()));

@@ -46,6 +46,11 @@ impl Database {
         self.table.len() == 0
     }
 
+    /// All keys, expired ones too.
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.table.iter()
+    }
+
     pub fn volatile(&self) -> usize {
         self.volatile
     }

@@ -107,7 +107,7 @@ fn with_deliveries<'a>(mut edit: Edit<'a>, packed: &'a [u8]) -> Edit<'a> {
     edit
 }
 
-/// As [`try_digest_of_database`].
+/// As `try_digest_of_database`.
 ///
 /// # Panics
 /// If a cold value cannot be read.
@@ -115,8 +115,17 @@ pub fn digest_of_database(shard: &Shard, db: u16) -> Digest {
     try_digest_of_database(shard, db).expect("all values are readable")
 }
 
+/// Covers all databases of a shard, as `try_digest_of_database` does for one.
+pub fn try_digest_of_shard(shard: &Shard) -> Result<Digest, String> {
+    let mut sum = Digest::default();
+    for (db, _) in shard.databases() {
+        sum ^= try_digest_of_database(shard, db)?;
+    }
+    Ok(sum)
+}
+
 /// Covers all keys of one database in a shard, including expiry times. Blocks to read cold values.
-pub fn try_digest_of_database(shard: &Shard, db: u16) -> Result<Digest, String> {
+fn try_digest_of_database(shard: &Shard, db: u16) -> Result<Digest, String> {
     let mut sum = Digest::default();
     shard.for_each_value(db, |head, value| sum ^= digest_of_key(head, value))?;
     Ok(sum)

@@ -110,10 +110,10 @@ impl Shard {
     #[cold]
     fn new_event_stream(&self, settings: EventStreams, shard_count: usize) -> Box<EventStream> {
         let key: Box<[u8]> = key_of(self.id().into(), shard_count).into_bytes().into();
-        let databases = 0..self.databases.len() as u16;
+        let exists = |key: &[u8]| self.databases().any(|(db, _)| self.events_at(db, key).is_some());
         let retired_keys = (self.possible_stream_keys(shard_count).into_iter())
             .map(|it| Box::<[u8]>::from(it.into_bytes()))
-            .filter(|it| *it != key && databases.clone().any(|db| self.events_at(db, it).is_some()))
+            .filter(|it| *it != key && exists(it))
             .collect();
         Box::new(EventStream { settings, key, retired_keys, shard_count })
     }
@@ -282,7 +282,7 @@ impl Shard {
         let hash = self.table(db).hash(key);
         self.save_whole(db, hash, key);
         self.before_change(db, hash, key);
-        let entry = self.databases[usize::from(db)].table.get_mut(hash, key);
+        let entry = self.databases[db].table.get_mut(hash, key);
         let value = entry.filter(|entry| entry.type_name() == "stream").map(Entry::value_mut);
         let Some(ValueMut::Stream(stream)) = value else { return None };
         let before = stream.memory_bytes() as isize;

@@ -164,15 +164,11 @@ impl Evictor {
         self.databases.clear();
         let mut cumulative_keys = 0;
         for held in shards.held().filter(|shard| owns(shard.id())) {
-            for (db, database) in held.databases.iter().enumerate() {
+            for (db, database) in held.databases() {
                 let keys = evictable(held, database, policy);
                 if keys > 0 {
                     cumulative_keys += keys;
-                    self.databases.push(EvictableDb {
-                        shard: held.id(),
-                        db: db as u16,
-                        cumulative_keys,
-                    });
+                    self.databases.push(EvictableDb { shard: held.id(), db, cumulative_keys });
                 }
             }
         }
@@ -192,7 +188,7 @@ impl Evictor {
         let volatile = scorer.eviction.policy.is_volatile();
         let (pool, id) = (&mut self.pool, shard.id());
         let since_ms = shard.observed_since_ms(scorer.now_ms);
-        let database = &mut shard.databases[usize::from(db)];
+        let database = &mut shard.databases[db];
         let mut found = 0;
         sample_keys(database, volatile, rng, |table_hash, entry| {
             offer(pool, (id, db), scorer.score(entry, since_ms), entry, table_hash);
@@ -251,7 +247,7 @@ impl Shard {
 
     /// The number of keys that `policy` may evict.
     pub fn evictable(&self, policy: Policy) -> usize {
-        self.databases.iter().map(|database| evictable(self, database, policy)).sum()
+        self.databases.values().map(|database| evictable(self, database, policy)).sum()
     }
 }
 
@@ -321,7 +317,7 @@ fn sample_keys(
 }
 
 fn random_key(shard: &mut Shard, db: u16, volatile: bool, rng: &mut Rng) -> Option<Vec<u8>> {
-    let database = &mut shard.databases[usize::from(db)];
+    let database = &mut shard.databases[db];
     let mut found = None;
     if !volatile {
         let entry = database.table.random(rng.next_u64());

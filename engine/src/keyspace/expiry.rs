@@ -29,7 +29,7 @@ impl Shard {
     /// the logged deletion.
     #[inline]
     pub(crate) fn expire_if_due(&mut self, db: u16, hash: u64, key: &[u8], now_ms: i64) -> bool {
-        let Database { table, volatile, .. } = &self.databases[usize::from(db)];
+        let Database { table, volatile, .. } = &self.databases[db];
         let may_be_due = *volatile > 0 && now_ms > table.deadline_ms(hash);
         debug_assert!(may_be_due || !is_due(table, hash, key, now_ms));
         let due = may_be_due && is_due(table, hash, key, now_ms);
@@ -58,8 +58,7 @@ impl Shard {
     }
 
     fn expire_keys(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
-        let db_index = usize::from(db);
-        if self.databases[db_index].volatile == 0 {
+        if self.databases[db].volatile == 0 {
             return 0;
         }
         let (mut work, mut sparse_count) = (0, 0);
@@ -68,7 +67,7 @@ impl Shard {
             && sparse_count < SPARSE_SEGMENTS_MAX
             && self.effects.len() < ENTRY_CLOSED_BYTES
         {
-            let database = &mut self.databases[db_index];
+            let database = &mut self.databases[db];
             let (found, next) =
                 database.table.find_due(now_ms - 1, database.expiry_cursor, max - work);
             database.expiry_cursor = next;
@@ -91,7 +90,7 @@ impl Shard {
             work += 1 + due.len();
             sparse_count += usize::from(due.len() <= SPARSE_KEYS_MAX);
             for key in due {
-                let hash = self.databases[db_index].table.hash(&key);
+                let hash = self.databases[db].table.hash(&key);
                 // An earlier key's event may have renewed an expired event stream.
                 if self.event_stream.is_none() || is_due(self.table(db), hash, &key, now_ms) {
                     self.delete_expired(db, hash, &key, now_ms);

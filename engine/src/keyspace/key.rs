@@ -228,6 +228,16 @@ impl Space<'_> {
         }
     }
 
+    /// Empties all databases in the shards of the scope.
+    pub(crate) fn flush_all_databases(&mut self) {
+        for shard in self.scoped_shards() {
+            for db in shard.database_numbers() {
+                shard.count_flushed_events(db);
+                flush(shard, db);
+            }
+        }
+    }
+
     /// Exchanges two databases in the shards held here.
     pub(crate) fn swap_databases(&mut self, a: u16, b: u16) {
         let now_ms = self.now_ms();
@@ -325,7 +335,7 @@ fn set_expiry(
     }
     shard.before_change(db, hash, key);
     let Shard { databases, rng, .. } = &mut *shard;
-    let database = &mut databases[usize::from(db)];
+    let database = &mut databases[db];
     let Some(entry) = database.table.get_mut(hash, key) else { return false };
     entry.note_use(clock, rng);
     let was_volatile = entry.expires_at_ms().is_some();

@@ -11,7 +11,7 @@
 //! - [`tombstones`]: deletions of missing keys after a flush.
 //! - `seam`: what the keyspace knows of checkpoints, search and tiering.
 //! - `expiry`: expiry of keys. [`timers`]: expiry inside values.
-//! - `key_table`: the keys of one database. `split`: splitting a shard.
+//! - `databases`: those in use. `key_table`: the keys of one. `split`: splitting a shard.
 //! - `counts`: the cache of PFCOUNT. `lead_history`: the shards that a SCAN must cover.
 //! - [`digest`], [`rebuild`]: DEBUG DIGEST and DEBUG RELOAD.
 //! - [`touched`], [`watched`], [`waiters`], [`notices`]: tracking and notification of changes.
@@ -19,6 +19,7 @@
 pub mod access;
 mod counts;
 mod database;
+pub(crate) mod databases;
 pub mod digest;
 pub(crate) mod editor;
 pub mod entry;

@@ -8,10 +8,7 @@ use crate::value::{Hash, Set};
 impl Shard {
     /// All keys with their databases, expired ones too.
     pub fn entries(&self) -> impl Iterator<Item = (u16, &Entry)> {
-        self.databases
-            .iter()
-            .zip(0..)
-            .flat_map(|(database, db)| database.table.iter().map(move |entry| (db, entry)))
+        self.databases().flat_map(|(db, it)| it.entries().map(move |entry| (db, entry)))
     }
 
     /// Moves the expiry times of keys and parts by `shift_ms`, or with `None` removes them. Data

@@ -6,6 +6,7 @@ use std::cell::Cell;
 
 use super::counts::Counts;
 pub use super::database::Database;
+use super::databases::Databases;
 use super::entry::{Entry, Value, ValueRef};
 use super::event_stream::{EventCounts, EventStream};
 use super::garbage::Garbage;
@@ -20,7 +21,6 @@ use super::watched::Watched;
 use crate::defrag::relocate_fields;
 use crate::effect::{EffectLog, Kind as EffectKind};
 use crate::hash::Hasher64;
-use crate::limits::DATABASE_COUNT;
 use crate::rng::Rng;
 
 use crate::types::Extension;
@@ -48,7 +48,7 @@ impl ShardStats {
 
 pub struct Shard {
     id: u16,
-    pub(crate) databases: Vec<Database>,
+    pub(crate) databases: Databases,
     pub effects: EffectLog,
     pub system: System,
     /// At a standby: the position in the archive that it follows.
@@ -106,12 +106,11 @@ pub struct Shard {
 
 impl Shard {
     pub fn new(id: u16, hasher: Hasher64) -> Shard {
-        let databases: Vec<_> =
-            (0..DATABASE_COUNT).map(|_| Database::new(hasher.clone())).collect();
+        let databases = Databases::new(&hasher);
         Shard {
             id,
             no_ttl_at_index: Cell::new(None),
-            data_bytes: databases.iter().map(Database::memory_bytes).sum(),
+            data_bytes: databases.values().map(Database::memory_bytes).sum(),
             databases,
             effects: EffectLog::default(),
             system: System::default(),
@@ -151,15 +150,16 @@ impl Shard {
         self.id
     }
 
+    #[inline]
     pub fn database(&self, db: u16) -> &Database {
-        &self.databases[usize::from(db)]
+        &self.databases[db]
     }
 
     /// Total memory, including unfreed garbage and bookkeeping. Effects count towards the log.
     pub fn memory_bytes(&self) -> usize {
         let overhead =
             self.waiters.memory_bytes() + self.watched.memory_bytes() + self.counts.memory_bytes();
-        let fixed = size_of::<Shard>() + DATABASE_COUNT * size_of::<Database>();
+        let fixed = size_of::<Shard>() + self.databases.overhead_bytes();
         self.data_bytes + self.garbage_bytes() + overhead + fixed + Touched::MEMORY_BYTES
     }
 
@@ -272,14 +272,15 @@ impl Shard {
 
     /// The value of a key, unless it has expired or is cold.
     pub fn live_value(&self, db: u16, hash: u64, key: &[u8], now_ms: i64) -> Option<ValueRef<'_>> {
-        let entry = self.databases[usize::from(db)].table.get(hash, key)?;
+        let entry = self.databases[db].table.get(hash, key)?;
         let alive = entry.expires_at_ms().is_none_or(|at_ms| now_ms <= at_ms);
         entry.resident().filter(|_| alive)
     }
 
     /// Whether any key has an expiry, or a part that has one.
     pub fn has_volatile(&self) -> bool {
-        let search = || self.timed_databases > 0 || self.databases.iter().any(|db| db.volatile > 0);
+        let search =
+            || self.timed_databases > 0 || self.databases.values().any(|db| db.volatile > 0);
         if self.no_ttl_at_index.get() == Some(self.open_index) && self.effects.is_empty() {
             debug_assert!(!search(), "data changes only with an entry");
             return false;
@@ -324,8 +325,9 @@ impl Shard {
         self.counts.clear();
     }
 
+    #[inline]
     pub(crate) fn table(&mut self, db: u16) -> &mut KeyTable {
-        &mut self.databases[usize::from(db)].table
+        &mut self.databases[db].table
     }
 
     /// Call before changing a value or TTL in place, so that a running checkpoint sees the old
@@ -333,7 +335,7 @@ impl Shard {
     #[inline]
     pub(crate) fn before_change(&mut self, db: u16, hash: u64, key: &[u8]) {
         if let Some(walker) = &mut self.walker {
-            walker.before_change(&mut self.databases[usize::from(db)], hash, key);
+            walker.before_change(&mut self.databases[db], hash, key);
         }
     }
 
@@ -348,7 +350,7 @@ impl Shard {
     pub(crate) fn insert_entry(&mut self, db: u16, hash: u64, entry: Entry) {
         self.save_whole(db, hash, entry.key());
         self.before_change(db, hash, entry.key());
-        let database = &mut self.databases[usize::from(db)];
+        let database = self.databases.open(db, &mut self.data_bytes);
         let (bytes, table_bytes) = (entry.memory_bytes(), database.table.memory_bytes());
         let at_ms = entry.expires_at_ms();
         database.table.insert(hash, entry);
@@ -365,20 +367,20 @@ impl Shard {
     #[inline]
     pub(crate) fn adjust_entry_bytes(&mut self, db: u16, delta_bytes: isize) {
         if delta_bytes != 0 {
-            let database = &mut self.databases[usize::from(db)];
+            let database = &mut self.databases[db];
             database.entry_bytes = database.entry_bytes.wrapping_add_signed(delta_bytes);
             self.data_bytes = self.data_bytes.wrapping_add_signed(delta_bytes);
         }
     }
 
     pub(crate) fn record_deadline(&mut self, db: u16, hash: u64, at_ms: i64) {
-        self.databases[usize::from(db)].table.lower_deadline(hash, at_ms);
+        self.databases[db].table.lower_deadline(hash, at_ms);
     }
 
     pub(crate) fn remove_entry(&mut self, db: u16, hash: u64, key: &[u8]) -> Option<Entry> {
         self.save_whole(db, hash, key);
         self.before_change(db, hash, key);
-        let database = &mut self.databases[usize::from(db)];
+        let database = &mut self.databases[db];
         let table_bytes = database.table.memory_bytes();
         let entry = database.table.remove(hash, key)?;
         let bytes = entry.memory_bytes();
@@ -402,7 +404,7 @@ impl Shard {
 
     /// Changes the timers or labels of a database, and counts them and their memory.
     pub(crate) fn update_database(&mut self, db: u16, change: impl FnOnce(&mut Database)) {
-        let database = &mut self.databases[usize::from(db)];
+        let database = self.databases.open(db, &mut self.data_bytes);
         let before = database.memory_bytes();
         self.timed_databases -= usize::from(database.timers.is_some());
         change(database);
@@ -431,16 +433,13 @@ impl Shard {
         if self.undo.is_on {
             self.undo.push(a, 0, b"", PriorState::SwappedWith(b));
         }
-        self.databases.swap(usize::from(a), usize::from(b));
+        self.databases.swap(a, b, &mut self.data_bytes);
         self.reindex_all(a.min(b));
         self.on_keys_moved();
     }
 
     pub(crate) fn take_database(&mut self, db: u16) -> Database {
-        let fresh = Database::new(self.databases[usize::from(db)].table.hasher().clone());
-        self.data_bytes += fresh.memory_bytes();
-        let taken = std::mem::replace(&mut self.databases[usize::from(db)], fresh);
-        self.data_bytes -= taken.memory_bytes();
+        let taken = self.databases.take(db, &mut self.data_bytes);
         self.reindex_all(db);
         self.timed_databases -= usize::from(taken.timers.is_some());
         taken
@@ -463,7 +462,7 @@ impl Shard {
             _ => {}
         }
         let unneeded = match &mut self.walker {
-            Some(walker) => walker.keep(&self.databases[usize::from(db)], key, value),
+            Some(walker) => walker.keep(&self.databases[db], key, value),
             None => Some(value),
         };
         if let Some(value) = unneeded {
@@ -502,7 +501,7 @@ impl Shard {
     /// Recomputes `data_bytes`.
     pub(crate) fn recount_data_bytes(&mut self) {
         self.data_bytes =
-            self.databases.iter().map(Database::memory_bytes).sum::<usize>() + self.index_bytes();
+            self.databases.values().map(Database::memory_bytes).sum::<usize>() + self.index_bytes();
     }
 
     /// Frees up to about `max` elements of discarded values. Returns how many were freed or looked
@@ -525,7 +524,7 @@ impl Shard {
         if let Some(indexes) = self.indexes.take() {
             self.garbage.add_indexes(indexes);
         }
-        for db in 0..DATABASE_COUNT as u16 {
+        for db in self.database_numbers() {
             let database = self.take_database(db);
             self.garbage.add_database(database);
         }
@@ -542,7 +541,7 @@ impl Shard {
     /// Verifies the memory accounting, for tests.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn check_memory(&self) {
-        for database in &self.databases {
+        for database in self.databases.values() {
             let bytes: usize = database.table.iter().map(Entry::memory_bytes).sum();
             assert_eq!(bytes, database.entry_bytes);
             for entry in database.table.iter() {
@@ -551,7 +550,7 @@ impl Shard {
                 assert!(timer.is_some_and(|timer_ms| timer_ms <= at_ms as f64));
             }
         }
-        let bytes: usize = self.databases.iter().map(Database::memory_bytes).sum();
+        let bytes: usize = self.databases.values().map(Database::memory_bytes).sum();
         assert_eq!(bytes + self.index_bytes(), self.data_bytes);
         assert!(!self.garbage.is_empty() || self.garbage.bytes() == 0);
     }

@@ -184,7 +184,7 @@ impl Shards {
     #[inline]
     pub fn entry(&self, db: u16, key: &[u8]) -> Option<&Entry> {
         let place = self.locate(key);
-        self.get(place.shard.into())?.databases.get(usize::from(db))?.table.get(place.hash, key)
+        self.get(place.shard.into())?.database(db).table.get(place.hash, key)
     }
 
     /// Applies to held and arriving shards.

@@ -175,7 +175,7 @@ impl<'a> Space<'a> {
         let (shard, hash) = self.shard_at(key, location);
         shard.observe(hash);
         let Shard { databases, stats, rng, .. } = shard;
-        let entry = databases[usize::from(db)].table.get_mut(hash, key);
+        let entry = databases[db].table.get_mut(hash, key);
         match entry.filter(|entry| !is_hidden(entry, hidden_before_ms)) {
             Some(entry) => {
                 stats.hits += 1;

@@ -22,7 +22,7 @@ impl Shard {
         if let Some(tier) = &mut self.tier {
             tier.on_keys_moved();
         }
-        let is_done = self.databases.iter_mut().all(|database| {
+        let is_done = self.databases.iter_mut().all(|(_, database)| {
             while *budget > 0 {
                 let Some(count) = database.table.move_segment(children.as_ref()) else {
                     return true;
@@ -37,13 +37,13 @@ impl Shard {
 
     /// Whether [`Shard::divide_slice`] has begun, and is not undone.
     pub fn is_divided(&self) -> bool {
-        self.databases.iter().any(|database| !database.table.parts().is_empty())
+        self.databases.values().any(|database| !database.table.parts().is_empty())
     }
 
     /// The keys that are yet to be moved or indexed for a split.
     pub fn undivided_keys(&self, counts: ShardCounts) -> usize {
         let children = self.children(counts);
-        let keys = self.databases.iter().map(|database| database.table.undivided_len(&children));
+        let keys = self.databases.values().map(|database| database.table.undivided_len(&children));
         keys.sum::<usize>() + self.unindexed_child_keys()
     }
 
@@ -58,7 +58,7 @@ impl Shard {
         let (children, mut unlimited) = (self.children(counts), usize::MAX);
         self.divide_slice(Some(counts), &mut unlimited);
         let mut shards = Vec::from_iter(children.ids.clone().map(|id| self.empty_child(id as u16)));
-        for (db, database) in (0..).zip(&mut self.databases) {
+        for (db, database) in self.databases.iter_mut() {
             for (shard, part) in shards.iter_mut().zip(database.table.take_parts()) {
                 shard.update_database(db, |database| *database = part);
             }

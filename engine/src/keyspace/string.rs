@@ -95,7 +95,7 @@ impl Space<'_> {
         shard.save_whole(db, hash, key);
         shard.before_change(db, hash, key);
         let Shard { databases, rng, .. } = shard;
-        let database = &mut databases[usize::from(db)];
+        let database = &mut databases[db];
         match database.table.get_mut(hash, key) {
             Some(entry) => {
                 let was_volatile = entry.expires_at_ms().is_some();
@@ -149,7 +149,7 @@ impl Space<'_> {
             return None;
         }
         shard.observe(hash);
-        let sum = match shard.databases[usize::from(db)].table.get_mut(hash, key) {
+        let sum = match shard.databases[db].table.get_mut(hash, key) {
             Some(entry) => {
                 let ValueMut::Integer(integer) = entry.value_mut() else { return None };
                 let sum = integer.checked_add(by)?;
@@ -187,7 +187,7 @@ impl Space<'_> {
         shard.save_text(db, hash, key, 0..0);
         shard.before_change(db, hash, key);
         let Shard { databases, rng, .. } = &mut *shard;
-        let Some(entry) = databases[usize::from(db)].table.get_mut(hash, key) else {
+        let Some(entry) = databases[db].table.get_mut(hash, key) else {
             self.set_string(key, tail, Expiry::Clear);
             return Ok(tail.len());
         };
@@ -312,7 +312,7 @@ impl Space<'_> {
             shard.before_patch(db, hash, key, offset..offset + bytes.len());
         }
         let Shard { databases, rng, .. } = &mut *shard;
-        let Some(entry) = databases[usize::from(db)].table.get_mut(hash, key) else {
+        let Some(entry) = databases[db].table.get_mut(hash, key) else {
             return Ok(0);
         };
         if existed {

@@ -72,7 +72,7 @@ impl Shard {
         self.before_change(db, hash, key);
         let Shard { databases, effects, .. } = self;
         // A value may have moved to disk since its last deadline was removed.
-        let entry = databases[usize::from(db)].table.get_mut(hash, key).filter(|it| !it.is_cold());
+        let entry = databases[db].table.get_mut(hash, key).filter(|it| !it.is_cold());
         let Some(entry) = entry else { return 0 };
         let before = entry.memory_bytes() as isize;
         let slice = Slice { effects, db, key, now_ms, max };

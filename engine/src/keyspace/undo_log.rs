@@ -241,7 +241,7 @@ impl Shard {
         if self.undo.has_whole(db, hash, key) {
             return true;
         }
-        let entry = self.databases[usize::from(db)].table.get(hash, key);
+        let entry = self.databases[db].table.get(hash, key);
         if !even_large
             && entry.and_then(Entry::resident).is_some_and(|value| self.undo.is_large(value))
         {

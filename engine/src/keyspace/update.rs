@@ -138,7 +138,6 @@ impl Space<'_> {
     ) -> Result<Option<R>, CommandError> {
         let (db, clock) = (self.db(), self.access_clock());
         let (limits, entry) = (&self.settings.encoding, self.settings.entry);
-        let db_index = usize::from(db);
         let now_ms = self.now_ms();
         let hasher = self.shards.hasher();
         let (shard, hash) = self.shards.of_key(key);
@@ -146,7 +145,7 @@ impl Space<'_> {
         shard.observe(hash);
         // One lookup suffices, unless a checkpoint or undo log must save the key first.
         let needs_old_state = shard.walker.is_some() || shard.undo.is_on;
-        let table = &mut shard.databases[db_index].table;
+        let table = &mut shard.databases[db].table;
         let fast_hit = if needs_old_state { None } else { table.get_mut(hash, key) };
         let (found, existed, saves_parts) = match fast_hit {
             Some(found) => (Some(found), true, false),
@@ -156,7 +155,7 @@ impl Space<'_> {
                     return Ok(None);
                 }
                 let saves = prepare::<V>(shard, db, hash, key, (!existed).then(|| clock.fresh()));
-                (shard.databases[db_index].table.get_mut(hash, key), existed, saves)
+                (shard.databases[db].table.get_mut(hash, key), existed, saves)
             }
         };
         let Some(found) = found else { return Ok(None) };

@@ -38,7 +38,7 @@ impl Space<'_> {
     }
 
     pub fn set_usage(&mut self, key: &[u8], usage: Usage) {
-        let (db, access) = (usize::from(self.db()), self.access_clock().restored(usage));
+        let (db, access) = (self.db(), self.access_clock().restored(usage));
         let (shard, hash) = self.shard_of(key);
         if let Some(entry) = shard.databases[db].table.get_mut(hash, key) {
             entry.set_access(access);

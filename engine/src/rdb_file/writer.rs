@@ -86,7 +86,8 @@ impl FileWriter {
         }
         if self.db.replace(head.db) != Some(head.db) {
             out.kind(DATABASE).length(head.db.into());
-            let size = self.unannounced.keys.get_mut(usize::from(head.db)).map(std::mem::take);
+            let size =
+                self.unannounced.own_counts().get_mut(usize::from(head.db)).map(std::mem::take);
             if let Some(key_count @ 1..) = size {
                 out.kind(TABLE_SIZES).length(key_count);
                 out.length(0);

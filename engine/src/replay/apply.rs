@@ -11,7 +11,7 @@ use crate::image;
 use crate::keyspace::key::{flush, swap};
 use crate::keyspace::string::patch_elements;
 use crate::keyspace::{Expiry, KeyPlace, Missing, Shard, Shards, Space, Update, ValueRef};
-use crate::limits::{DATABASE_COUNT, ELEMENT_BYTES_USUAL, PREFETCHED_KEYS_MAX, TIER_BATCH_VALUES};
+use crate::limits::{ELEMENT_BYTES_USUAL, PREFETCHED_KEYS_MAX, TIER_BATCH_VALUES};
 use crate::settings::Settings;
 use crate::system::{SYSTEM_SHARD, Section};
 use crate::tier::Blocking;
@@ -199,7 +199,7 @@ fn costliest_effect(shard: &Shard, payload: &[u8]) -> usize {
             return Removal::of(&effect.change).map(Removal::count);
         };
         let end = usize::try_from(offset).ok()?.saturating_add(bytes.len());
-        let hash = shard.databases.get(usize::from(effect.db))?.table.hash(effect.key);
+        let hash = shard.database(effect.db).table.hash(effect.key);
         Some(patch_elements(shard.live_value(effect.db, hash, effect.key, i64::MIN), end))
     };
     Decoder::new(payload).map_while(Result::ok).filter_map(elements).max().unwrap_or(0)
@@ -296,8 +296,7 @@ fn apply_first<'a, 'payload: 'a>(
 
 fn prefetch(shards: &Shards, group: &[(BatchedEffect<'_>, KeyPlace)]) {
     let effects = (group.iter())
-        .filter_map(|((.., effect), location)| Some((effect.as_ref().ok()?, *location)))
-        .filter(|(effect, _)| usize::from(effect.db) < DATABASE_COUNT);
+        .filter_map(|((.., effect), location)| Some((effect.as_ref().ok()?, *location)));
     if !matches!(group, [first, .., last] if first.1 == last.1) {
         return shards.prefetch_each(effects.map(|(effect, location)| (effect.db, location)));
     }
@@ -332,9 +331,6 @@ fn apply_effect(
 ) -> Result<(), ApplyError> {
     let key = effect.key;
     let mismatch = |what| ApplyError::Mismatch { key: key.to_vec(), what };
-    if usize::from(effect.db) >= DATABASE_COUNT {
-        return Err(mismatch("no such database"));
-    }
     let whole_database = matches!(
         effect.change,
         Change::FlushDatabase
@@ -355,10 +351,7 @@ fn apply_effect(
 
 fn apply_to_database(shard: &mut Shard, effect: &Effect<'_>) -> Option<()> {
     match effect.change {
-        Change::SwapDatabases { other } => {
-            let other = u16::try_from(other).ok().filter(|o| usize::from(*o) < DATABASE_COUNT)?;
-            swap(shard, effect.db, other);
-        }
+        Change::SwapDatabases { other } => swap(shard, effect.db, other.try_into().ok()?),
         Change::System(position) if effect.db == super::relay::UPSTREAM => {
             shard.upstream = position.map(Into::into);
             shard.stats.changes += 1;

@@ -85,6 +85,6 @@ impl Shard {
 
     /// The total over all databases.
     pub fn key_count(&self) -> u64 {
-        self.databases.iter().map(|database| database.len() as u64).sum()
+        self.databases.values().map(|database| database.len() as u64).sum()
     }
 }

@@ -8,9 +8,8 @@ use crate::effect::{EffectLog, Kind, removal};
 use crate::image;
 use crate::keyspace::notices::Notice;
 use crate::keyspace::{Shard, Shards, ValueRef};
-use crate::limits::DATABASE_COUNT;
 use crate::settings::Settings;
-use crate::system::Section;
+use crate::system::{Section, databases};
 use crate::types::{self, ValueType};
 use crate::value::Stream;
 
@@ -19,7 +18,7 @@ use crate::value::Stream;
 pub const UPSTREAM: u16 = 15;
 
 /// Applies a payload, and adds it to the open entry. After an error the shard's keys differ from
-/// its log, so the caller must relay [`EffectLog::flush_all`]. If the payload is the shards'
+/// its log, so the caller must call [`relay_flush`]. If the payload is the shards'
 /// received block, neither the entry nor a string that fills it is a copy.
 pub fn relay(
     shards: &mut Shards,
@@ -49,6 +48,15 @@ pub fn relay(
     Ok(())
 }
 
+/// Empties all databases of a shard, as [`relay`] would.
+pub fn relay_flush(shards: &mut Shards, shard_index: usize, settings: &Settings) {
+    let mut flushes = EffectLog::default();
+    for (db, _) in shards.get(shard_index).expect("the shard is held").databases() {
+        flushes.begin(Kind::FlushDatabase, db, b"");
+    }
+    relay(shards, shard_index, settings, &flushes.payload()).expect("a flush fits any data");
+}
+
 /// Whether this binary knows all types and index definitions in a payload.
 pub fn is_readable(payload: &[u8]) -> bool {
     Decoder::new(payload).flatten().all(|effect| match effect.change {
@@ -63,15 +71,19 @@ pub fn is_readable(payload: &[u8]) -> bool {
     })
 }
 
-/// The least cluster version in which the values of a readable payload may be logged.
+/// The least cluster version in which a readable payload may be logged.
 pub fn required_version(payload: &[u8]) -> u16 {
-    let versions = Decoder::new(payload).flatten().filter_map(|effect| match effect.change {
-        Change::Extension { id, .. } | Change::Put { image: &[image::EXTENSION, id, ..], .. } => {
-            ValueType::by_id(id).map(ValueType::cluster_version)
-        }
-        _ => None,
+    let versions = Decoder::new(payload).flatten().map(|effect| {
+        let of_type = match effect.change {
+            Change::Extension { id, .. }
+            | Change::Put { image: &[image::EXTENSION, id, ..], .. } => {
+                ValueType::by_id(id).map(ValueType::cluster_version)
+            }
+            _ => None,
+        };
+        of_type.max(databases::is_needed_by(&effect).then_some(databases::CLUSTER_VERSION))
     });
-    versions.max().unwrap_or(1)
+    versions.flatten().max().unwrap_or(1)
 }
 
 /// Queues invalidations for client-side caches.
@@ -88,10 +100,6 @@ fn invalidate(shard: &mut Shard, payload: &[u8]) {
 }
 
 impl EffectLog {
-    pub fn flush_all(&mut self) {
-        (0..DATABASE_COUNT as u16).for_each(|db| _ = self.begin(Kind::FlushDatabase, db, b""));
-    }
-
     pub fn set_upstream(&mut self, position: &[u8]) {
         self.begin(Kind::SystemPut, UPSTREAM, b"").bytes(position);
     }

@@ -25,9 +25,8 @@ pub(crate) fn rewrite_elements(shard: &Shard, payload: &[u8]) -> usize {
                 .sum::<usize>();
         } else if let Change::Extension { id, edit } = effect.change
             && id == TYPE.id
-            && let Some(database) = shard.databases.get(usize::from(effect.db))
         {
-            let hash = database.table.hash(effect.key);
+            let hash = shard.database(effect.db).table.hash(effect.key);
             let (chunk_count, last_time) = states.entry((hash, effect.db)).or_insert_with(|| {
                 let value = shard.live_value(effect.db, hash, effect.key, i64::MIN);
                 let series = value.and_then(Series::in_value);

@@ -137,19 +137,19 @@ impl Catalog {
         self.named(&schema.name).is_some_and(|it| it.id == schema.id)
     }
 
-    /// Parses a query of a client of database `db`. Its default dialect is 1.
+    /// Parses a query of a client of database `db`. It has the default settings.
     pub fn request(
         &self,
         command: Command,
         db: u16,
         args: Args<'_>,
     ) -> Result<Request, CommandError> {
-        self.request_in(1, command, db, args)
+        self.request_in(Default::default(), command, db, args)
     }
 
     pub(crate) fn request_in(
         &self,
-        default_dialect: u8,
+        defaults: super::Defaults,
         command: Command,
         db: u16,
         args: Args<'_>,
@@ -162,14 +162,9 @@ impl Catalog {
             Command::SpellCheck => CommandError::new(UNKNOWN_TO_DROP),
             _ => no_such_index(args.at(1)),
         })?;
-        Request::parse_in(
-            default_dialect,
-            schema.clone(),
-            command,
-            &args.iter_from(2).collect::<Vec<_>>(),
-        )
-        .and_then(|request| self.with_lexicon(request, &schema.name))
-        .map_err(CommandError::from_text)
+        Request::parse_in(defaults, schema.clone(), command, &args.iter_from(2).collect::<Vec<_>>())
+            .and_then(|request| self.with_lexicon(request, &schema.name))
+            .map_err(CommandError::from_text)
     }
 
     fn with_lexicon(&self, mut request: Request, index: &[u8]) -> search::Result<Request> {

@@ -24,4 +24,5 @@ pub(crate) use indexes::Indexes;
 pub use indexes::{BACKFILL_OOM, ShardQuery};
 pub use info::cursor_counts;
 pub use replies::{Cursor, write_result};
+pub use search::request::Defaults;
 pub use temporary::IdleTimers;

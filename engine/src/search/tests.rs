@@ -447,14 +447,14 @@ fn vector_queries_without_dialect_have_at_least_dialect_2() {
     for (line, dialect_min) in cases {
         let line = line + " PARAMS 2 q A";
         for default in 1..=4 {
-            fixture.settings.search_dialect = default;
+            fixture.settings.search.dialect = default;
             let explicit = [1, 2, default.max(dialect_min)]
                 .map(|dialect| run(&mut fixture, &format!("{line} DIALECT {dialect}")));
             assert!(explicit[0] != explicit[1] && !explicit[1].contains("theirs"), "{line}");
             assert_eq!(run(&mut fixture, &line), explicit[2], "{line}, default {default}");
         }
     }
-    fixture.settings.search_dialect = 1;
+    fixture.settings.search.dialect = 1;
     for (filter, expected) in [("@tenant:{a}|absent", "mine"), ("@typo:{a}", "Unknown field")] {
         let line = format!("FT.SEARCH i ({filter})=>[KNN_9_@v_$q] PARAMS 2 q A");
         assert!(run(&mut fixture, &line).contains(expected), "{filter}");

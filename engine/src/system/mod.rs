@@ -2,6 +2,7 @@
 //!
 //! It is stored in shard 0's log and checkpoints. Key commands cannot access it.
 
+pub mod databases;
 pub mod library;
 mod map;
 mod records;

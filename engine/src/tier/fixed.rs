@@ -51,7 +51,7 @@ impl Shard {
     /// The memory of tables and indexes.
     pub(super) fn structure_bytes(&self, is_backfilling: bool) -> usize {
         let tables: usize =
-            self.databases.iter().map(|it| it.memory_bytes() - it.entry_bytes).sum();
+            self.databases.values().map(|it| it.memory_bytes() - it.entry_bytes).sum();
         tables + if is_backfilling { 0 } else { self.index_bytes() }
     }
 

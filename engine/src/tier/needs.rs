@@ -105,8 +105,7 @@ impl Shard {
         let is_edit = edits_value(&effect.change);
         // A stale key may have been deleted, and then has no expiry to keep.
         let keeps_expiry = matches!(effect.change, Change::SetStringKeep(_));
-        let table =
-            &self.databases.get(usize::from(effect.db)).filter(|_| is_edit || keeps_expiry)?.table;
+        let table = &(is_edit || keeps_expiry).then(|| self.database(effect.db))?.table;
         let entry = table.get(table.hash(effect.key), effect.key)?;
         (is_edit || entry.slot().is_some_and(|slot| slot.has(Flag::Stale))).then_some(entry)
     }

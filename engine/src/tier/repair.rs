@@ -111,9 +111,7 @@ impl Shard {
     /// Logs the present state of a key, and changes nothing. Returns false if that must wait for a
     /// read, which has been requested. Skips a value that is unreadable, or too large for the log.
     pub fn log_again(&mut self, db: u16, key: &[u8], settings: &Settings) -> bool {
-        let Some(table) = self.databases.get(usize::from(db)).map(|it| &it.table) else {
-            return true;
-        };
+        let table = &self.databases[db].table;
         let Some(entry) = table.get(table.hash(key), key) else {
             // Replay refuses to delete a missing key.
             self.effects.begin(Kind::SetString, db, key).bytes(b"");

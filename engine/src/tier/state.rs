@@ -13,7 +13,7 @@ use super::store::{Usage, ValueFile, ValueStore};
 use super::task::{Task, Work};
 use super::upkeep::Upkeep;
 use crate::keyspace::{Entry, Shard};
-use crate::limits::{DATABASE_COUNT, VALUE_FILE_BYTES_MAX};
+use crate::limits::VALUE_FILE_BYTES_MAX;
 
 /// A new file may take this part of a shard's files, which keeps their number small.
 const FILE_SHARE_DIVISOR: u64 = 32;
@@ -167,7 +167,7 @@ impl Shard {
         matches: impl Fn(&Slot) -> bool,
     ) -> Option<(u16, &Entry, &Slot)> {
         let hash = self.databases[0].table.hash(key);
-        (0..).zip(&self.databases).filter(|(_, it)| !it.is_empty()).find_map(|(db, database)| {
+        self.databases().filter(|(_, it)| !it.is_empty()).find_map(|(db, database)| {
             let entry = database.table.get(hash, key)?;
             Some((db, entry, entry.slot().filter(|slot| matches(slot))?))
         })
@@ -212,9 +212,7 @@ impl Cursor {
         }
         self.position = next;
         if next == 0 {
-            self.db = (self.db + 1..DATABASE_COUNT as u16)
-                .find(|db| !shard.database(*db).is_empty())
-                .unwrap_or(0);
+            self.db = shard.databases.next_used(self.db).unwrap_or(0);
         }
         next == 0 && self.db == 0
     }

@@ -101,6 +101,10 @@ pub const HOLD_MS: i64 = 3_600_000;
 /// Flushes in the catalogue, which every object repeats. The oldest goes first.
 pub(crate) const FLUSHES_MAX: usize = 64;
 
+/// The ranges of databases in the record of one flush. Every object repeats the catalogue, and a
+/// range takes up to 14 bytes there.
+pub(crate) const FLUSH_RANGES_MAX: usize = 32;
+
 /// Flushed shards that await their cut: four flushes of 256 shards.
 pub(crate) const PENDING_FLUSHES_MAX: usize = 1024;
 

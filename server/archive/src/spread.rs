@@ -226,9 +226,9 @@ impl Archiver {
             Some(stored) => Catalogue { object: stored.object + 1, ..stored.clone() },
             None => draft.head.catalogue.clone(),
         };
-        for entry @ (shard, index, _) in draft.head.catalogue.flushes.pending.iter().copied() {
+        for entry @ &(shard, index, _) in &draft.head.catalogue.flushes.pending {
             if catalogue.shards.get(usize::from(shard)).is_some_and(|it| index > it.index) {
-                catalogue.flushes.add(entry);
+                catalogue.flushes.add(entry.clone());
             }
         }
         catalogue.advance_to(&draft.head.catalogue);

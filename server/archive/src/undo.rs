@@ -10,7 +10,6 @@ use engine::keyspace::digest::digest_of_value;
 use engine::keyspace::event_stream::{PREFIX, TOOL_PREFIX};
 use engine::keyspace::tombstones::is_tombstone;
 use engine::keyspace::{Entry, Shard, Shards};
-use engine::limits::DATABASE_COUNT;
 use engine::replay::apply::apply_effects;
 use engine::settings::Settings;
 use engine::system::{Section, tombstones};
@@ -24,7 +23,7 @@ pub struct Undo {
     index: u64,
     /// Flushes up to this index are undone.
     through: u64,
-    databases: [DatabaseState; DATABASE_COUNT],
+    databases: BTreeMap<u16, DatabaseState>,
     /// The search indexes and aliases that were created after the flush.
     redefined: BTreeSet<Box<[u8]>>,
     keeps_event_streams: bool,
@@ -87,15 +86,15 @@ impl Undo {
     /// The removed keys that nobody has written since, with their databases.
     pub fn lost_entries(&self) -> impl Iterator<Item = (u16, &Entry)> {
         self.shards.held().flat_map(Shard::entries).filter(|(db, entry)| {
-            let database = &self.databases[usize::from(*db)];
-            database.is_flushed && !database.written.contains(entry.key())
+            let database = self.databases.get(db);
+            database.is_some_and(|it| it.is_flushed && !it.written.contains(entry.key()))
         })
     }
 
     /// The removed keys that were written since.
     pub fn superseded(&self) -> impl Iterator<Item = (u16, &[u8])> {
-        let databases = (0..).zip(&self.databases);
-        databases.flat_map(|(db, it)| it.superseded.iter().map(move |key| (db, &**key)))
+        let databases = self.databases.iter();
+        databases.flat_map(|(&db, it)| it.superseded.iter().map(move |key| (db, &**key)))
     }
 
     /// The superseded keys whose old values are lost, and would not have expired by now.
@@ -118,7 +117,7 @@ impl Undo {
         now_ms: i64,
         keys: fn(&DatabaseState) -> &Expiries,
     ) -> impl Iterator<Item = (u16, &[u8])> {
-        (0..).zip(&self.databases).flat_map(move |(db, it)| {
+        self.databases.iter().flat_map(move |(&db, it)| {
             let alive = keys(it).iter().filter(move |(_, at)| at.is_none_or(|at| at > now_ms));
             alive.map(move |(key, _)| (db, &**key))
         })
@@ -145,8 +144,8 @@ impl Undo {
         {
             self.tombstones_until_ms = until_ms;
         }
-        let (db, mut applies) = (usize::from(effect.db), self.index <= self.through);
-        let database = self.databases.get_mut(db).ok_or("an effect names no database")?;
+        let (db, mut applies) = (effect.db, self.index <= self.through);
+        let database = self.databases.entry(db).or_default();
         let is_kept = |key: &[u8]| {
             self.keeps_event_streams && database.is_flushed && key.starts_with(PREFIX.as_bytes())
         };
@@ -160,10 +159,14 @@ impl Undo {
                 }
                 return Ok(());
             }
-            Change::SwapDatabases { other } if other < DATABASE_COUNT as u64 => {
-                self.databases.swap(db, other as usize);
+            Change::SwapDatabases { other } if other != u64::from(db) => {
+                let other = u16::try_from(other).map_err(Error::other)?;
+                let state = std::mem::take(database);
+                let other_state = self.databases.insert(other, state);
+                self.databases.insert(db, other_state.unwrap_or_default());
                 applies = true;
             }
+            Change::SwapDatabases { .. } => return Ok(()),
             Change::Rename { to } => self.on_write(to, effect, settings)?,
             _ => self.on_write(effect.key, effect, settings)?,
         }
@@ -172,7 +175,7 @@ impl Undo {
 
     fn on_write(&mut self, key: &[u8], effect: Effect<'_>, settings: &Settings) -> Result<()> {
         let db = effect.db;
-        let database = &mut self.databases[usize::from(db)];
+        let database = self.databases.entry(db).or_default();
         if !database.is_flushed || database.written.contains(key) {
             return Ok(());
         }
@@ -186,7 +189,7 @@ impl Undo {
         let deletion = Effect { db, key, change: Change::Delete };
         self.apply(deletion, settings)?;
         if is_tombstone(&effect.change) {
-            self.databases[usize::from(db)].deleted.insert(key.into(), expires_at_ms);
+            self.databases.entry(db).or_default().deleted.insert(key.into(), expires_at_ms);
             return Ok(());
         }
         // An earlier run has brought the value back: at once, or under a name of its own.
@@ -203,7 +206,7 @@ impl Undo {
             }
         };
         if !is_restored {
-            self.databases[usize::from(db)].displaced.insert(key.into(), expires_at_ms);
+            self.databases.entry(db).or_default().displaced.insert(key.into(), expires_at_ms);
         }
         Ok(())
     }

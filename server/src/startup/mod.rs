@@ -46,7 +46,6 @@ use access::AccessStart;
 use banner::Banner;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
-use engine::limits::DATABASE_COUNT;
 use reception::{Reception, ReceptionThread};
 use replication::log::Tail;
 use replication::log::device::Device;
@@ -250,6 +249,8 @@ fn open_directory(
     journal::replay(&config.dir, &core_directories(&config.dir)?)?;
     let mut prepared = InitialState::from_directory(config)?;
     standby::check_data(config, &prepared.recovered.shards)?;
+    let in_use = prepared.recovered.shards.held().map(databases_in_use);
+    config.database_count = in_use.fold(config.database_count, usize::max);
     if lock.is_copy() && !config.is_member() {
         copies::mark(&config.dir)?;
     }
@@ -292,7 +293,13 @@ fn warn_of_torn_copy(tails: &[Tail]) {
 }
 
 fn count_keys(shard: &Shard) -> usize {
-    (0..DATABASE_COUNT as u16).map(|db| shard.database(db).len()).sum()
+    shard.key_count() as usize
+}
+
+/// The databases that the keys need. A directory that `import --dir` has made has no record of that.
+fn databases_in_use(shard: &Shard) -> usize {
+    let used = shard.databases().filter(|(_, database)| !database.is_empty());
+    used.last().map_or(0, |(db, _)| usize::from(db) + 1)
 }
 
 fn check_archive(config: &Config) -> Result<(), StartError> {

@@ -8,10 +8,11 @@ use base::acl::lines::UserLines;
 use base::acl::table::{Users, WRONG_PASSWORD};
 use base::acl::user::{DEFAULT, User};
 use base::config::Config;
+use base::config::disabled_commands::DisabledCommands;
 use base::config::shared::node::NodeSettings;
 use base::directory::{identity, public_id};
 use engine::args::OwnedArgs;
-use engine::command::table::find_command;
+use engine::command::table::{find_command, unknown_command};
 use engine::system::Records;
 use replication::log::LogIdentity;
 
@@ -21,11 +22,13 @@ pub(crate) struct StartupAuth {
     users: Users,
     /// The directory may hold users that overrule those of the configuration.
     has_data: bool,
+    disabled: DisabledCommands,
 }
 
 impl StartupAuth {
     pub(crate) fn new(config: &Config) -> StartupAuth {
-        StartupAuth { users: config.users(), has_data: config.dir.join(identity::FILE).exists() }
+        let has_data = config.dir.join(identity::FILE).exists();
+        StartupAuth { users: config.users(), has_data, disabled: config.disabled_commands.clone() }
     }
 
     /// The default user, if it needs no login.
@@ -58,6 +61,9 @@ impl StartupAuth {
         let command = OwnedArgs::from_words(raw_args.iter().copied());
         let args = command.as_args();
         let spec = find_command(args).ok().filter(|spec| spec.arity_fits(args.len()))?;
+        if self.disabled.has(spec) {
+            return Some(String::from_utf8_lossy(&unknown_command(args).0).into());
+        }
         let request = Request { spec, args, db: 0 };
         match request.check(user) {
             Err(_) if self.has_data => Some(NOT_LOADED.into()),
@@ -111,8 +117,10 @@ mod tests {
 
     #[test]
     fn replies_loading_if_stored_users_may_differ() {
-        let startup_auth =
-            |has_data| StartupAuth { users: Users::new(&[], Some(b"p"), None), has_data };
+        let startup_auth = |has_data| {
+            let users = Users::new(&[], Some(b"p"), None);
+            StartupAuth { users, has_data, disabled: Default::default() }
+        };
         assert_eq!(startup_auth(false).log_in(None, b"q"), Err(WRONG_PASSWORD));
         assert_eq!(startup_auth(true).log_in(None, b"q"), Err(NOT_LOADED));
         let user = startup_auth(true).log_in(None, b"p").ok();

@@ -12,7 +12,6 @@ use base::limits::TRANSFER_PIECE_BYTES;
 use base::placement::shards_of;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
-use engine::limits::DATABASE_COUNT;
 use engine::settings::Settings;
 use replication::checkpoint::CheckpointSource;
 use replication::checkpoint::catalogue::parse_name;
@@ -250,7 +249,7 @@ pub(crate) fn inspect_checkpoints_but(
 }
 
 fn key_count(shard: &Shard) -> usize {
-    (0..DATABASE_COUNT as u16).map(|db| shard.database(db).len()).sum()
+    shard.key_count() as usize
 }
 
 /// Bytes of the newest file of each shard, which are read if none is damaged.

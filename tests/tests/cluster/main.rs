@@ -10,6 +10,7 @@ mod client_drain;
 mod copies;
 mod core_ports;
 mod cores;
+mod databases;
 mod delete_keys;
 mod discovery;
 mod encryption;

@@ -313,3 +313,16 @@ fn node_without_a_leader_stops_reading_and_still_answers_its_operator() {
     restart(&mut cluster, survivor, explicit);
     converse(&mut client(&cluster, survivor), "READONLY; GET missing => nil");
 }
+
+#[test]
+fn a_disabled_command_is_unknown_at_every_node_and_in_forwarded_scripts() {
+    let cluster = Cluster::start_with(3, &["--rename-command", "FLUSHALL", ""]).unwrap();
+    let place = (cluster.leader().unwrap() + 1) % 3;
+    cluster.ask("SET k 1").unwrap();
+    for place in 0..3 {
+        cluster.await_reply(place, "FLUSHALL", "unknown command 'FLUSHALL'").unwrap();
+    }
+    let script = "EVAL return(redis.pcall('FLUSHALL').err) 1 k";
+    cluster.await_reply(place, script, "Unknown Redis command called from script").unwrap();
+    cluster.await_reply(place, "GET k", "1").unwrap();
+}

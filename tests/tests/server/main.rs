@@ -15,6 +15,7 @@ mod cores;
 mod crash;
 mod crowds;
 mod damage;
+mod databases;
 mod descriptors;
 mod encryption;
 mod faults;

@@ -208,3 +208,56 @@ fn info_measures_what_monitors_watch() {
     await_field(&mut client, "current_eviction_exceeded_time", |ms| ms == 0);
     await_field(&mut client, "total_eviction_exceeded_time", |ms| ms >= 50);
 }
+
+#[test]
+fn files_and_flags_disable_commands_and_configure_search() {
+    let site = Site::new().unwrap();
+    let text = "loadmodule /opt/redisearch.so MAXSEARCHRESULTS 50\nsearch-workers 4\n\
+                search-timeout 7000\nrename-command FLUSHALL \"\"\nrename-command ACL ''\n";
+    fs::write(site.path("redis.conf"), text).unwrap();
+    let server = site.start("data", "--config @redis.conf --rename-command KEYS ''").unwrap();
+    let unknown = |name: &str, args: &str| {
+        format!("ERR unknown command '{name}', with args beginning with: {args}")
+    };
+    let mut client = server.client().unwrap();
+    for (command, expected) in [
+        ("flushall", unknown("flushall", "")),
+        ("KEYS", unknown("KEYS", "")),
+        ("ACL WHOAMI", unknown("ACL", "'WHOAMI' ")),
+        ("MULTI; KEYS *", unknown("KEYS", "'*' ")),
+        ("EXEC", "EXECABORT Transaction discarded because of previous errors.".into()),
+        (
+            "EVAL return(redis.pcall('FLUSHALL').err) 0",
+            "ERR Unknown Redis command called from script".into(),
+        ),
+        ("CONFIG GET disabled-commands", "disabled-commands acl flushall keys".into()),
+    ] {
+        converse(&mut client, &format!("{command} => {}", expected.trim_end()));
+    }
+    assert!(client.run("CONFIG SET disabled-commands acl").unwrap().flat().contains("immutable"));
+    converse(
+        &mut client,
+        "FT.CREATE i SCHEMA t TAG; FT.CONFIG GET TIMEOUT => TIMEOUT 7000; \
+         FT.SEARCH i * LIMIT 0 51 => LIMIT exceeds maximum of 50; \
+         FT.CONFIG SET MAXSEARCHRESULTS -1 => OK; FT.SEARCH i * LIMIT 0 51 => 0; \
+         FT.CONFIG SET timeout 0 => OK; CONFIG GET search-timeout => search-timeout 0; \
+         FT.CONFIG SET TIMEOUT -1 => Value is outside acceptable bounds; \
+         FT.CONFIG SET MAXPREFIXEXPANSIONS 5000 => OK; FT.CONFIG SET ON_TIMEOUT FAIL => OK",
+    );
+    assert!(client.run("FT.CONFIG SET ON_TIMEOUT return").unwrap().flat().contains("only for"));
+    assert!(site.refuses("other", "--rename-command FLUSHAL ''").unwrap().contains("no command"));
+}
+
+#[test]
+fn a_stored_library_runs_after_the_time_limit_was_lowered() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--script-stall-limit 60000").unwrap();
+    let library = "#!lua\tname=slow\nfor\ti=1,3e6\tdo\tend\tredis.register_function('f',function()return(7)end)";
+    converse(
+        &mut server.client().unwrap(),
+        &format!(
+            "FUNCTION LOAD {library} => slow; CONFIG SET script-stall-limit 1 => OK; FCALL f 0 => 7; \
+             FUNCTION LOAD REPLACE {library} => ERR Error registering functions: ERR FUNCTION LOAD timeout"
+        ),
+    );
+}

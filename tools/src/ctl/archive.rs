@@ -21,7 +21,6 @@ use archive::object;
 use archive::plan::{Plan, Target};
 use archive::store::ObjectStore;
 use base::config::archive::duration_text;
-use engine::limits::DATABASE_COUNT;
 use fetcher::Fetcher;
 use location::Location;
 use storage::archive::{Hold, random_hasher};
@@ -100,8 +99,7 @@ pub fn describe(catalogue: &Catalogue, out: &mut impl Write) -> Result<bool> {
 }
 
 pub(super) fn print_flush(flush: &Flush, out: &mut impl Write) -> Result<()> {
-    let flushed = (0..DATABASE_COUNT as u16).filter(|db| flush.has_database(*db));
-    let databases: String = flushed.map(|db| format!(" db{db}")).collect();
+    let databases: String = flush.databases.iter().map(|db| format!(" db{db}")).collect();
     Ok(writeln!(out, "flush       {}  number {} {databases}", utc(flush.time_ms), flush.before)?)
 }
 

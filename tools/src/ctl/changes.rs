@@ -24,7 +24,7 @@ use archive::reader::Entry;
 use archive::seal::Seal;
 use engine::command::glob::matches;
 use engine::effect::decode::{Change, Decoder, Effect};
-use engine::limits::DATABASE_COUNT;
+use engine::limits::DATABASES_MAX;
 use engine::slot::first_slot_of;
 use position::PositionFile;
 use serde_json::Value as Json;
@@ -66,7 +66,7 @@ pub struct Options {
     keys: Vec<std::ffi::OsString>,
     /// Only these databases
     #[arg(long, value_delimiter = ',')]
-    #[arg(value_parser = clap::value_parser!(u64).range(..DATABASE_COUNT as u64))]
+    #[arg(value_parser = clap::value_parser!(u64).range(..DATABASES_MAX as u64))]
     db: Vec<u64>,
     /// Only these operations
     #[arg(long, value_delimiter = ',', ignore_case = true)]

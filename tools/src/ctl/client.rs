@@ -347,6 +347,11 @@ impl Value {
         items.as_chunks().0.iter().find(|[key, _]| is_wanted(key)).map(|[_, value]| value)
     }
 
+    /// Redis has no error code for this.
+    pub(super) fn is_unknown_command(&self) -> bool {
+        matches!(self, Value::Error(Refusal(why)) if why.contains("unknown command"))
+    }
+
     pub fn bytes(self) -> Result<Vec<u8>> {
         if let Value::Text(bytes) = self.checked()? { Ok(bytes) } else { bail!(UNEXPECTED) }
     }

@@ -6,12 +6,13 @@
 //! - `source`: the file, record by record. `commands`: a key as commands.
 //! - `pipeline`: a connection. `routes`: all of them.
 //! - `progress`: the file from which an import resumes.
-//! - `support`: the data that the target would refuse.
+//! - `support`: the data that the target would refuse. `libraries`: those of a target in use.
 //! - `offline`: into a new directory instead. `stores`: files in S3.
 //! - `aof`: append-only files. `replay`: commands that must not be repeated.
 
 mod aof;
 pub(super) mod commands;
+pub(super) mod libraries;
 mod offline;
 pub(super) mod pipeline;
 mod progress;
@@ -27,7 +28,7 @@ use std::io::Write;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use commands::Arrival;
 use engine::hash::Hasher64;
 use engine::rdb_file::reader::Record;
@@ -43,6 +44,7 @@ use super::archive::time;
 use super::capacity::{Demand, evictions, evictions_since};
 pub use super::client as link;
 use super::client::{self, Server, is_silence, is_transient};
+use super::databases::{self, DatabaseMap};
 use super::destination::Destination;
 use super::event_streams::{self, MERGE_SCRIPT, is_stream_key};
 use super::failover::Failover;
@@ -54,7 +56,7 @@ use super::unfinished::RestoreMarker;
 
 #[derive(clap::Args, Default)]
 #[command(group(clap::ArgGroup::new("online").multiple(true).conflicts_with("dir")
-    .args(["check", "replace", "resume", "rate", "progress_file"])))]
+    .args(["check", "replace", "resume", "rate", "progress_file", "map_db"])))]
 pub struct Options {
     /// An RDB file of Redis up to 8.12 or Valkey up to 9.2, also as s3://BUCKET/PREFIX/NAME; or an
     /// AOF: its directory, its manifest or its single file
@@ -64,6 +66,8 @@ pub struct Options {
     more_files: Vec<PathBuf>,
     #[command(flatten)]
     destination: Destination,
+    #[command(flatten)]
+    map: DatabaseMap,
     /// With --dir: write values to value files, and keep only keys and small values in memory
     #[arg(long, value_name = "BYTES", value_parser = super::memory::parse_limit)]
     maxmemory: Option<u64>,
@@ -124,6 +128,8 @@ struct FileSummary {
     first_unsupported: Option<String>,
     unsupported: BTreeSet<String>,
     checksum: u64,
+    /// One more than the highest database that has a supported key.
+    database_count: usize,
 }
 
 /// The second pass, over all its connections.
@@ -172,25 +178,30 @@ pub(super) fn import_sources(
     mut target: Option<&mut Failover>,
     out: &mut impl Write,
 ) -> Result<Outcome> {
-    let mut support = Support::of(None)?;
+    let mut support = Support::of(None, &options.map)?;
     if let Some(target) = &mut target {
+        support = target.retry(|server| Support::of(Some(server), &options.map))?;
         ensure!(
-            !target.retry(has_keys)? || options.replace || options.resume,
+            !target.retry(|server| options.has_keys(server))? || options.replace || options.resume,
             "the server has keys: give --replace or --resume"
         );
-        support = target.retry(|server| Support::of(Some(server)))?;
     }
     let (mut sources, mut total) = (Vec::new(), FileSummary::default());
     let mut demand = Demand::default();
     for (path, source) in options.paths().zip(opened) {
         let (mut source, mut summary) = (source?, FileSummary::default());
-        let findings =
-            check(&mut source, &mut summary, &mut support, &mut demand).map(|()| summary);
+        let findings = check(&mut source, &mut summary, &mut support, &mut demand);
+        if let Some(target) = &mut target {
+            let clashes = target.retry(|server| support.libraries.take_clashes(server))?;
+            clashes.into_iter().for_each(|clash| summary.count_unsupported(clash));
+        }
+        let findings = findings.map(|()| summary);
         let Some(summary) = options.accept_file(path, findings, out)? else { continue };
         if options.check {
             writeln!(out, "{} is sound: {} keys", path.display(), summary.key_count)?;
         }
         total.key_count += summary.key_count;
+        total.database_count = total.database_count.max(summary.database_count);
         total.checksum = total.checksum.rotate_left(1) ^ summary.checksum;
         sources.push(source);
     }
@@ -201,11 +212,12 @@ pub(super) fn import_sources(
     if !options.accept_size(&demand, target, out)? {
         return Ok(Outcome::KeysMissing);
     }
+    target.retry(|server| databases::raise(server, total.database_count))?;
     let is_addition = options.replace || options.resume;
     let closes = if is_addition { Closes::OnlyIfClosed } else { Closes::IfEmpty };
     let loading = match options.is_restore {
         true => Loading::default(),
-        false => Loading::begin(target, "import", closes)?,
+        false => Loading::begin_in(&options.map, target, &options.work("import"), closes)?,
     };
     let outcome = load(options, sources, (&total, support), target, out);
     loading.conclude(target, outcome)
@@ -222,11 +234,17 @@ fn load(
     let name = local.map_or(&*options.file, Path::new).display();
     let path = options.progress_file.clone().unwrap_or_else(|| format!("{name}.progress").into());
     let info = Info::parse(&target.retry(|server| client::command(server, &["INFO"]))?);
-    let mut progress = Progress::new(path, summary.checksum, info.data_id()?);
+    // Progress under another map is none.
+    let mix = |sum: u64, (from, to): &(u16, u16)| {
+        rdb::CHECKSUM.checksum(format!("{sum} {from} {to}").as_bytes())
+    };
+    let checksum = options.map.pairs().iter().fold(summary.checksum, mix);
+    let mut progress = Progress::new(path, checksum, info.data_id()?);
     progress.check_path()?;
-    let marker = progress::marker_value(summary.checksum, &info)?;
+    let marker = progress::marker_value(checksum, &info)?;
+    let has_keys = |server: &Server| has_keys_in(server, options.map.targets().as_deref());
     let mut start = if options.resume && target.retry(has_keys)? { progress.load()? } else { 0 };
-    let stored = |server: &Server| RestoreMarker::new(server, "import").interrupted_cut();
+    let stored = |server: &Server| options.marker(server).interrupted_cut();
     if start > 0 && target.retry(stored)? != Some(marker) {
         writeln!(out, "the server may have lost keys of the interrupted import; starting over")?;
         start = 0;
@@ -239,7 +257,7 @@ fn load(
     hint_at_interrupt(hint)?;
     // A restore has a marker of its own.
     if !options.is_restore {
-        target.retry(|server| RestoreMarker::new(server, "import").begin(marker))?;
+        target.retry(|server| options.marker(server).begin(marker))?;
     }
     let mut transfer = Transfer {
         support,
@@ -267,7 +285,8 @@ fn load(
     let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {hint}"))?;
     if !options.is_restore {
         target.retry_printing(out, |server, out| transfer.support.create_indexes(server, out))?;
-        target.retry(|server| RestoreMarker::new(server, "import").finish())?;
+        target.retry(|server| transfer.support.libraries.copy(server))?;
+        target.retry(|server| options.marker(server).finish())?;
     }
     transfer.progress.remove()?;
     report(&transfer, count, summary, out)?;
@@ -322,20 +341,25 @@ fn report(
 
 /// Event streams do not count. Refuses the port of a core, which shows only a part of the keys.
 pub(super) fn has_keys(server: &Server) -> Result<bool> {
+    has_keys_in(server, None)
+}
+
+/// As [`has_keys`], for some databases or, with `None`, for all.
+pub(super) fn has_keys_in(server: &Server, databases: Option<&[u16]>) -> Result<bool> {
     ensure!(
         !client::command(server, &["INFO", "cluster"])?.contains("quoring_at_core_port:1"),
         "this is the port of one core: give --at the node's own port"
     );
     masters(server)?.servers.iter().try_fold(false, |has_keys, master| {
         let mut link = client::Link::open(master)?;
-        let info = Info::parse(&link.ask(&["INFO"])?.text()?);
+        let info = Info::parse(&link.ask(&["INFO"])?.text()?).limited_to(databases);
         let streams = event_streams::live_keys(&info);
         Ok(has_keys || info.keys()? > event_streams::count_existing(&mut link, &info, &streams)?)
     })
 }
 
 /// A user who may not look up a single leader finds it by a redirect.
-fn masters(server: &Server) -> Result<Masters> {
+pub(super) fn masters(server: &Server) -> Result<Masters> {
     let info = Info::parse(&client::command(server, &["INFO", "replication", "cluster"])?);
     match info.is_spread() {
         true => Masters::ask(server),
@@ -359,12 +383,17 @@ fn check(
             Ok(value.map(|value| built.set(Some(value))).is_some())
         },
         |entry| {
+            if let Record::Functions(source) = &entry.record
+                && support.map.is_given()
+            {
+                support.libraries.add(source)?;
+            }
             if let (true, Record::Key { name, expires_at_ms, .. }, Some(value)) =
                 (summary.count_entry(entry, support), &entry.record, built.take())
+                && let Some(db) = support.map.target_of(entry.database)
                 && expires_at_ms.is_none_or(|at_ms| at_ms > now_ms)
             {
-                demand
-                    .add(entry.database as u16, &keyspace::Entry::new(name, value, *expires_at_ms));
+                demand.add(db, &keyspace::Entry::new(name, value, *expires_at_ms));
             }
             Ok(())
         },
@@ -391,6 +420,26 @@ impl Options {
             existing,
             ..Options::default()
         }
+    }
+
+    /// Whether the databases to be filled have keys. Fails if mapped ones have an application's.
+    fn has_keys(&self, server: &Server) -> Result<bool> {
+        if let Some(db) = loading::database_in_use(server, &self.map)? {
+            bail!("database {db} of the server has keys, and --map-db needs an empty one");
+        }
+        has_keys_in(server, self.map.targets().as_deref())
+    }
+
+    /// The name under which the server shows this import. Several with a map may run at once.
+    fn work(&self, kind: &str) -> String {
+        match self.map.is_given() {
+            true => format!("import {}", self.file.display()),
+            false => kind.into(),
+        }
+    }
+
+    fn marker<'a>(&self, server: &'a Server) -> RestoreMarker<'a> {
+        RestoreMarker { db: self.map.home(), ..RestoreMarker::new(server, "import") }
     }
 
     fn paths(&self) -> impl Iterator<Item = &PathBuf> {
@@ -463,7 +512,12 @@ impl FileSummary {
         for it in support.add_dictionaries(entry) {
             self.count_unsupported(it);
         }
-        self.key_count += u64::from(matches!(entry.record, Record::Key { .. }));
+        if let Record::Key { .. } = entry.record
+            && let Some(db) = support.map.target_of(entry.database)
+        {
+            self.key_count += 1;
+            self.database_count = self.database_count.max(usize::from(db) + 1);
+        }
         true
     }
 
@@ -523,10 +577,11 @@ impl Transfer {
         source.read("importing", source::skip_checked_value, |entry| {
             if let Record::Key { ref name, expires_at_ms, encoding } = entry.record
                 && self.support.key_refusal(entry).is_none()
+                && let Some(db) = self.support.map.target_of(entry.database)
             {
                 count += u64::from(entry.offset >= self.start);
                 if entry.offset >= done_offset {
-                    let pipeline = routes.begin_key(entry.offset, entry.database, name)?;
+                    let pipeline = routes.begin_key(entry.offset, db.into(), name)?;
                     let key = commands::Key { name, expires_at_ms, encoding, value: entry.value };
                     let arrival = match self.existing {
                         _ if self.is_event_stream(&key) => {
@@ -544,6 +599,7 @@ impl Transfer {
             }
             if let Record::Functions(source) = &entry.record
                 && entry.offset >= done_offset
+                && !self.support.map.is_given()
             {
                 let pipeline = routes.begin_key(entry.offset, 0, source)?;
                 match self.existing {

@@ -1,16 +1,19 @@
 //! Keeps applications out of a new database while a restore or a copy fills it (ADR 109).
+//! With `--map-db`, it closes only the numbered databases that are filled (ADR 133).
 //!
 //! Invariant: a database that holds part of the data is opened only by the work that completes it,
 //! or by an operator's LOADING END.
 
+use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use base::loading::{AWAITED_RESTORE, LOADER_NAME};
 
-use super::client::{Server, command, refusal_of};
+use super::client::{Link, Server, command, refusal_of};
+use super::databases::DatabaseMap;
 use super::failover::Failover;
-use super::import::has_keys;
+use super::import::{has_keys, has_keys_in, masters};
 use super::status::Info;
 
 /// The server's limit for the name of the work.
@@ -37,6 +40,61 @@ pub(super) enum Closes {
 pub(super) struct Loading {
     is_closed: bool,
     was_open: bool,
+    /// `None` if the work fills all databases.
+    databases: Option<Vec<u16>>,
+}
+
+/// `quoring-ctl discard`: empties and opens databases that an interrupted work has left closed.
+pub fn discard(databases: &[u16], server: &Server, out: &mut impl Write) -> Result<bool> {
+    act_as_loader();
+    let mut target = Failover::open(server)?;
+    let info = Info::parse(&command(server, &["INFO", "server"])?);
+    let closed = info.closed_databases();
+    for db in databases {
+        let is_closed = closed.contains_key(db);
+        ensure!(is_closed, "no import or migration has closed database {db}. Nothing was deleted");
+    }
+    for db in databases {
+        let flush = |master: &Server| {
+            let mut link = Link::open(master)?;
+            link.ask(&["SELECT", &db.to_string()])?;
+            link.ask(&["FLUSHDB"]).map(drop)
+        };
+        target.retry(|server| masters(server)?.servers.iter().try_for_each(flush))?;
+        target.retry(|server| send_for(server, &["LOADING", "END"], &[*db]))?;
+        writeln!(out, "database {db} is empty and open. It was closed for {}", closed[db])?;
+    }
+    Ok(true)
+}
+
+/// A mapped database that is open, and has keys. They are an application's.
+pub(super) fn database_in_use(server: &Server, map: &DatabaseMap) -> Result<Option<u16>> {
+    let info = Info::parse(&command(server, &["INFO", "server"])?);
+    let closed = info.closed_databases();
+    let mut open = map.targets().unwrap_or_default();
+    open.retain(|db| !closed.contains_key(db));
+    if open.is_empty() || !has_keys_in(server, Some(&open))? {
+        return Ok(None);
+    }
+    open.into_iter().try_fold(None, |found, db| match found {
+        None => Ok(has_keys_in(server, Some(&[db]))?.then_some(db)),
+        found => Ok(found),
+    })
+}
+
+pub(super) fn advice_for_database(db: u16, work: &str) -> String {
+    format!("database {db} is incomplete, and closed to applications: {work}. {}", remedy(&[db]))
+}
+
+fn remedy(databases: &[u16]) -> String {
+    let list = Vec::from_iter(databases.iter().map(u16::to_string)).join(",");
+    format!("Repeat a command that has stopped, or undo it by quoring-ctl discard --db {list}")
+}
+
+fn send_for(server: &Server, words: &[&str], databases: &[u16]) -> Result<()> {
+    let numbers = Vec::from_iter(databases.iter().map(u16::to_string));
+    let args = words.iter().copied().chain(numbers.iter().map(String::as_str));
+    command(server, &Vec::from_iter(args)).map(drop)
 }
 
 /// Lets the later connections of this process use an incomplete database.
@@ -90,7 +148,7 @@ impl Loading {
         let (work, earlier) = (work_name(work), target.retry(unfinished_work)?);
         let was_open = earlier.is_none();
         if earlier.as_ref() == Some(&work) {
-            return Ok(Loading { is_closed: true, was_open });
+            return Ok(Loading { is_closed: true, was_open, databases: None });
         } else if was_open && closes == Closes::OnlyIfClosed {
             return Ok(Loading::default());
         } else if closes != Closes::Always && target.retry(has_keys)? {
@@ -108,12 +166,33 @@ impl Loading {
             eprintln!("warning: applications can use the database before it is complete: {cause}");
             return Ok(Loading::default());
         }
-        let loading = Loading { is_closed: true, was_open };
+        let loading = Loading { is_closed: true, was_open, databases: None };
         if was_open && closes == Closes::IfEmpty && target.retry(has_keys)? {
             loading.end(target)?;
             bail!("a client has just written to the empty database. Nothing was sent");
         }
         Ok(loading)
+    }
+
+    /// As [`Loading::begin`], but with a map it closes only the mapped databases, and must succeed.
+    pub(super) fn begin_in(
+        map: &DatabaseMap,
+        target: &mut Failover,
+        work: &str,
+        closes: Closes,
+    ) -> Result<Loading> {
+        let Some(databases) = map.targets() else { return Loading::begin(target, work, closes) };
+        let info = Info::parse(&target.retry(|server| command(server, &["INFO", "server"]))?);
+        let (closed, mut open) = (info.closed_databases(), databases.clone());
+        open.retain(|db| !closed.contains_key(db));
+        target
+            .retry(|server| send_for(server, &["LOADING", "BEGIN", &work_name(work)], &databases))
+            .context("cannot close the databases of --map-db")?;
+        if closes != Closes::Always && target.retry(|server| has_keys_in(server, Some(&open)))? {
+            target.retry(|server| send_for(server, &["LOADING", "END"], &open))?;
+            bail!("a client has just written to a database of --map-db. Nothing was sent");
+        }
+        Ok(Loading { is_closed: true, was_open: open == databases, databases: Some(databases) })
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -123,19 +202,23 @@ impl Loading {
     /// Opens the database. Call once all data has arrived.
     pub(super) fn end(self, target: &mut Failover) -> Result<()> {
         match self.is_closed {
-            true => target.retry(|server| command(server, &["LOADING", "END"]).map(drop)),
+            true => target.retry(|server| self.open(server)),
             false => Ok(()),
         }
     }
 
     /// After a failure: opens the database only if this run has closed it, and has left it empty.
     pub(crate) fn abandon(self, server: &Server) {
-        let is_untouched = || self.was_open && has_keys(server).is_ok_and(|has_keys| !has_keys);
-        if self.is_closed && !(is_untouched() && command(server, &["LOADING", "END"]).is_ok()) {
-            eprintln!(
+        let is_empty = || has_keys_in(server, self.databases.as_deref()).is_ok_and(|has| !has);
+        if !self.is_closed || self.was_open && is_empty() && self.open(server).is_ok() {
+            return;
+        }
+        match &self.databases {
+            Some(databases) => eprintln!("The mapped databases stay closed. {}", remedy(databases)),
+            None => eprintln!(
                 "Applications get LOADING until this command is repeated and succeeds. To open \
                  the database with the data that it has, send LOADING END."
-            );
+            ),
         }
     }
 
@@ -146,6 +229,10 @@ impl Loading {
             Err(_) => self.abandon(target.server()),
         }
         outcome
+    }
+
+    fn open(&self, server: &Server) -> Result<()> {
+        send_for(server, &["LOADING", "END"], self.databases.as_deref().unwrap_or_default())
     }
 }
 

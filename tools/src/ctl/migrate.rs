@@ -6,6 +6,7 @@
 //! - `psync`, with `receiver`: as a replica. `scan`, with `events`: as a client.
 //! - `survey`: the unsupported keys of a source without a snapshot.
 //! - `indexes`, with `definition`: search indexes. `settings`: those that applications notice.
+//! - `users`: for a target that is in use.
 
 mod definition;
 mod events;
@@ -18,11 +19,12 @@ mod scan;
 mod settings;
 mod shard;
 mod survey;
+mod users;
 
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use engine::rdb_file::reader::Record;
 use feed::Feed;
 use indexes::Indexes;
@@ -31,13 +33,15 @@ use psync::Psync;
 use scan::Scan;
 use shard::Shard;
 use survey::{require_supported, require_waiver};
+use users::Users;
 
 use super::client::{self, Link, Server};
 use super::event_streams::count_existing;
 use super::failover::Failover;
+use super::import::libraries::Libraries;
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
 use super::import::support::Support;
-use super::import::{has_keys, source::skip_value, stores::spool_file};
+use super::import::{has_keys_in, source::skip_value, stores::spool_file};
 use super::loading::{self, Closes, Loading};
 use super::masters::require_together;
 use super::operator::Interrupt;
@@ -86,7 +90,8 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool>
     loading::act_as_loader();
     let mut shards = check(options, server)?;
     // The keys of an unfinished migration belong to no application.
-    let is_empty = !has_keys(server)? || unfinished::has_migration(server)?;
+    let (map, has_keys) = (&options.map, has_keys_in(server, options.map.targets().as_deref())?);
+    let is_empty = !map.is_given() && (!has_keys || unfinished::has_migration(server)?);
     let differences =
         settings::compare(&mut shards[0].connect()?, &mut Link::open(server)?, is_empty)?;
     let start = |shard: &Shard| Scan::start(shard.clone(), options.trust_events);
@@ -95,11 +100,11 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool>
     let mut target = Failover::open(server)?.allowing_lossy_restarts();
     // Existing data stays in service until the source's snapshots are checked.
     let mut loading = None;
-    if !has_keys(server)? {
-        loading = Some(Loading::begin(&mut target, WORK, closes)?);
+    if !has_keys {
+        loading = Some(Loading::begin_in(map, &mut target, &work_of(options), closes)?);
     }
     let mut replay =
-        match Replay::open(server, options.hold.unwrap_or(HOLD_MS_DEFAULT), options.rate) {
+        match Replay::open(server, map, options.hold.unwrap_or(HOLD_MS_DEFAULT), options.rate) {
             Ok(replay) => replay,
             Err(error) => return loading.unwrap_or_default().conclude(&mut target, Err(error)),
         };
@@ -140,19 +145,33 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool>
     Ok(results.iter().all(Result::is_ok))
 }
 
+/// The name under which the target shows this migration. Several with a map may run at once.
+fn work_of(options: &Options) -> String {
+    match options.map.is_given() {
+        true => format!("migrate --flush-target --from {}", options.source.from),
+        false => WORK.into(),
+    }
+}
+
 /// Finds the shards, and the mistakes that would show only at the cut-over.
 fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
     require_together(server, "a live migration")?;
     let file = &options.cut_over_file;
     ensure!(options.cut_over || !file.exists(), "{} exists already: remove it", file.display());
-    let has_keys = has_keys(server)?;
+    let map = &options.map;
+    let has_keys = has_keys_in(server, map.targets().as_deref())?;
+    if let Some(db) =
+        loading::database_in_use(server, map)?.filter(|_| !options.yes_delete_live_data)
+    {
+        bail!("database {db} of the target has keys, and --map-db needs an empty one");
+    }
     ensure!(!has_keys || options.flush_target, "the target has keys: --flush-target deletes them");
     if !options.scan || !options.snapshot.is_empty() {
         spool_file(&options.stores.spool)?;
     }
     let target = Info::parse(&client::command(server, &["INFO"])?);
     ensure!(target.text("quoring_version").is_ok(), "--at does not name a Quoring server");
-    let (support, mut refused_count) = (Support::of(Some(server))?, 0);
+    let (support, mut refused_count) = (Support::of(Some(server), map)?, 0);
     let mut source_users = std::collections::BTreeSet::new();
     let mut check_shard = |shard: &mut Shard| {
         let mut link = shard.connect()?;
@@ -165,6 +184,9 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
             let paused = link.ask(&["CLIENT", "PAUSE", "0", "WRITE"]);
             paused.context("CLIENT PAUSE fails (see --no-pause)")?;
         }
+        for db in info.databases().filter(|_| map.is_given()) {
+            ensure!(map.target_of(db).is_some(), "database {db} has keys, and --map-db lacks it");
+        }
         survey::check_series_settings(&mut link)?;
         source_users.extend(users_of(&mut link)?.into_iter().flatten());
         refused_count += survey::run(options, &mut link, &info, &support)?;
@@ -174,17 +196,44 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
     let mut shards = found.with_context(|| format!("the source {}", options.source.from))?;
     shards.iter_mut().try_for_each(|shard| check_shard(shard).context(shard.name()))?;
     ensure!(
-        !has_keys || options.yes_delete_live_data || unfinished::has_migration(server)?,
+        !has_keys
+            || options.yes_delete_live_data
+            || map.is_given()
+            || unfinished::has_migration(server)?,
         "the target's keys are not those of an unfinished migration. After a cut-over they \
          include writes that the source lacks. To delete them anyway, add --yes-delete-live-data"
     );
     require_supported(refused_count)?;
-    if let Some(target_users) = users_of(&mut Link::open(server)?)? {
+    if map.is_given() {
+        // An earlier run has created the indexes that the flush will drop.
+        if map.keeps_indexes() && !options.flush_target {
+            let indexes = Indexes::read(&mut shards[0].connect()?, Some(Default::default()))?;
+            require_waiver(options, &indexes.clashes(server)?)?;
+        }
+        read_shared(options, &mut shards, server)?;
+    } else if let Some(target_users) = users_of(&mut Link::open(server)?)? {
         for user in source_users.iter().filter(|it| !target_users.contains(it)) {
             eprintln!("warning: users are not copied, and the target lacks {user:?}");
         }
     }
     check_omissions(options, &mut shards, support).map(|()| shards)
+}
+
+/// The users and libraries that a target in use lacks. Fails if some clash with its own, unless the
+/// operator has waived them.
+fn read_shared(
+    options: &Options,
+    shards: &mut [Shard],
+    target: &Server,
+) -> Result<(Users, Libraries)> {
+    let mut users = Users::default();
+    for shard in shards.iter_mut() {
+        users.read(&mut shard.connect()?, &options.map).context(shard.name())?;
+    }
+    users.take_clashes(target)?;
+    let mut libraries = Libraries::of(&mut shards[0].connect()?).context("FUNCTION DUMP")?;
+    require_waiver(options, &[libraries.take_clashes(target)?, users.omissions.clone()].concat())?;
+    Ok((users, libraries))
 }
 
 /// `None` if the server does not tell.
@@ -212,15 +261,15 @@ fn check_omissions(options: &Options, shards: &mut [Shard], target: Support) -> 
     require_waiver(options, &omissions)
 }
 
-fn target_support(replay: &mut Replay) -> Result<Support> {
-    replay.failover().retry(|server| Support::of(Some(server)))
+fn target_support(options: &Options, replay: &mut Replay) -> Result<Support> {
+    replay.failover().retry(|server| Support::of(Some(server), &options.map))
 }
 
 impl<W: Write> Migration<'_, W> {
     fn start(&mut self, mut scans: Vec<Scan>, replay: &mut Replay) -> Result<()> {
         let Options { psync_command, stores, .. } = self.options;
         if self.options.skip_unsupported {
-            replay.omissions.limit = Some(target_support(replay)?.pieces);
+            replay.omissions.limit = Some(target_support(self.options, replay)?.pieces);
         }
         if self.options.scan {
             self.load_snapshots(&mut scans, replay)?;
@@ -236,7 +285,7 @@ impl<W: Write> Migration<'_, W> {
         let mut refused_count = 0;
         // All shards send their snapshots at once.
         for (shard, spool) in Vec::from_iter(self.shards.iter().map(receive)) {
-            let target = (target_support(replay)?, self.options.skip_unsupported);
+            let target = (target_support(self.options, replay)?, self.options.skip_unsupported);
             let name = shard.name();
             let mut feed = Psync::new(shard, spool, target, !self.options.no_pause);
             refused_count += loop {
@@ -259,7 +308,8 @@ impl<W: Write> Migration<'_, W> {
     fn begin_changes(&mut self, refused_count: u64, replay: &mut Replay) -> Result<()> {
         require_supported(refused_count)?;
         if self.loading.is_none() {
-            self.loading = Some(Loading::begin(replay.failover(), WORK, Closes::Always)?);
+            let (map, work) = (&self.options.map, work_of(self.options));
+            self.loading = Some(Loading::begin_in(map, replay.failover(), &work, Closes::Always)?);
         }
         if self.options.flush_target {
             replay.clear()?;
@@ -285,7 +335,7 @@ impl<W: Write> Migration<'_, W> {
         // Download all files before loading any key: no expiry time is deferred during a download,
         // so loaded keys could expire.
         let mut sources = snapshot.iter().map(|it| stores.open(it)).collect::<Result<Vec<_>>>()?;
-        let (mut support, mut refused_count) = (target_support(replay)?, 0);
+        let (mut support, mut refused_count) = (target_support(self.options, replay)?, 0);
         for (source, path) in sources.iter_mut().zip(snapshot) {
             let name = path.display().to_string();
             ensure!(
@@ -325,7 +375,16 @@ impl<W: Write> Migration<'_, W> {
             }
             if !std::mem::replace(&mut is_checked, true) {
                 replay.settle()?;
-                check_omissions(self.options, &mut self.shards, target_support(replay)?)?;
+                check_omissions(
+                    self.options,
+                    &mut self.shards,
+                    target_support(self.options, replay)?,
+                )?;
+                if self.options.map.is_given() {
+                    replay
+                        .failover()
+                        .retry(|it| read_shared(self.options, &mut self.shards, it))?;
+                }
                 for shard in self.shards.iter_mut().filter(|_| self.options.scan) {
                     events::prove_hidden_setting(shard).with_context(|| shard.name())?;
                 }
@@ -344,6 +403,12 @@ impl<W: Write> Migration<'_, W> {
         }
         let source = &mut self.shards[0].connect()?;
         let indexes = Indexes::read(source, candidates).context("search indexes")?;
+        if !self.options.map.keeps_indexes() {
+            return require_waiver(
+                self.options,
+                &indexes.check(target_support(self.options, replay)?),
+            );
+        }
         let omissions = replay.failover().retry(|target| indexes.copy(&self.indexes, target));
         indexes.changes(&self.indexes).iter().for_each(|it| self.report(&format!("index: {it}")));
         self.indexes = indexes;
@@ -406,6 +471,16 @@ impl<W: Write> Migration<'_, W> {
         );
         self.check_no_late_writes(changes_at_pause, replay)?;
         ensure!(!self.interrupt.has_come(), "interrupted");
+        if self.options.map.is_given() { self.copy_shared(replay) } else { Ok(()) }
+    }
+
+    /// Comes last, so that a migration that fails leaves no user with rights to its databases.
+    fn copy_shared(&mut self, replay: &mut Replay) -> Result<()> {
+        let target = replay.failover();
+        let (users, libraries) =
+            target.retry(|it| read_shared(self.options, &mut self.shards, it))?;
+        target.retry(|server| libraries.copy(server))?;
+        target.retry(|server| users.copy(server))?.iter().for_each(|line| self.report(line));
         Ok(())
     }
 

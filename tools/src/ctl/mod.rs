@@ -16,7 +16,8 @@
 //! - [`memory`]: restores of more data than fits in memory.
 //! - `capacity`: whether data fits a server. `event_streams`, `rules`: keys that need special care.
 //! - [`undo_flush`]: reverts FLUSHALL. `unfinished`: markers of interrupted work.
-//! - `loading`: keeps applications out of a database that is being filled.
+//! - [`databases`]: the databases that take incoming data.
+//! - [`loading`]: keeps applications out of a database that is being filled.
 //! - [`owner`]: makes root write as the directory's owner. [`tls`]: TLS flags.
 //! - [`rescue`]: a login for an operator who is locked out. `access`: warnings of open servers.
 //! - [`status`]: a server's health; [`cluster`]: its cluster section. `health`: the findings.
@@ -33,6 +34,7 @@ pub mod client;
 pub mod client_drain;
 pub mod cluster;
 pub mod console;
+pub mod databases;
 pub mod delete;
 pub(crate) mod destination;
 pub mod dev;
@@ -47,7 +49,7 @@ pub mod grow;
 mod health;
 pub mod import;
 mod indexes;
-mod loading;
+pub mod loading;
 pub mod log;
 pub(crate) mod masters;
 pub mod members;

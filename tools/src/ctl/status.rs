@@ -3,7 +3,7 @@
 pub(super) mod tiers;
 mod verdict;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::Write;
 
 use anyhow::{Context, Result, bail};
@@ -289,6 +289,21 @@ impl Info {
     /// The restore or copy that keeps applications out.
     pub(crate) fn unfinished_work(&self) -> Option<&str> {
         self.fields.get("quoring_unfinished").map(String::as_str)
+    }
+
+    /// The databases that an import or a migration keeps closed, with the name of that work.
+    pub(super) fn closed_databases(&self) -> BTreeMap<u16, &str> {
+        let number = |name: &str| name.strip_prefix("quoring_closed_db")?.parse().ok();
+        self.fields.iter().filter_map(|(name, work)| Some((number(name)?, &**work))).collect()
+    }
+
+    /// Forgets the keys of all other databases. `None` keeps all.
+    pub(super) fn limited_to(mut self, databases: Option<&[u16]>) -> Info {
+        let number = |name: &str| name.strip_prefix("db")?.parse().ok();
+        self.fields.retain(|name, _| {
+            number(name).zip(databases).is_none_or(|(db, databases)| databases.contains(&db))
+        });
+        self
     }
 
     /// Whether each shard has a leader of its own.

@@ -67,11 +67,11 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let marked_at = Instant::now();
     let (store, mut catalogue, keys) = options.location.open_with_keys()?;
     let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
-    let is_wanted = |flush: &Flush| {
+    let is_wanted = |flush: &&Flush| {
         resumed.or(options.flush).is_none_or(|number| number == flush.before)
-            && options.db.is_none_or(|db| flush.has_database(db))
+            && options.db.is_none_or(|db| flush.databases.contains(db))
     };
-    let Some(flush) = catalogue.flushes.listed.iter().copied().rfind(is_wanted) else {
+    let Some(flush) = catalogue.flushes.listed.iter().rfind(is_wanted).cloned() else {
         writeln!(out, "The archive lists no such flush: see quoring-ctl archive describe.")?;
         if options.dry_run {
             writeln!(out, "The archive is some seconds behind. After a recent flush, try again.")?;
@@ -114,7 +114,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let mut delivery =
         Delivery { target, command, cut, existing, is_encrypted, memory, ignores_capacity };
     let outcome = delivery.send(lost, None, out)?;
-    if flush.has_database(0) && options.covers(0) {
+    if flush.databases.contains(0) && options.covers(0) {
         target.retry_printing(out, |server, out| {
             indexes::restore_except(&records, |name| undos[0].is_redefined(name), server, out)
         })?;

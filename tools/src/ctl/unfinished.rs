@@ -1,4 +1,5 @@
-//! The keys in database 0 that mark a migration or a restore until it is finished.
+//! The keys in database 0 that mark a migration or a restore until it is finished. With
+//! `--map-db` they are in the first of the mapped databases.
 
 use std::io::{self, Write};
 
@@ -34,16 +35,17 @@ pub(super) fn is_internal_key(key: &[u8]) -> bool {
 pub struct RestoreMarker<'a> {
     pub server: &'a Server,
     pub command: String,
+    pub db: u16,
 }
 
 impl RestoreMarker<'_> {
     pub(super) fn new<'a>(server: &'a Server, command: &str) -> RestoreMarker<'a> {
-        RestoreMarker { server, command: command.into() }
+        RestoreMarker { server, command: command.into(), db: 0 }
     }
 
     /// The cut of an interrupted run of the same command.
     pub(crate) fn interrupted_cut(&self) -> Result<Option<u64>> {
-        match query(self.server, &["HGET", RESTORES, &self.command])? {
+        match query(self.server, self.db, &["HGET", RESTORES, &self.command])? {
             Value::Null => Ok(None),
             number => Ok(Some(number.number()? as u64)),
         }
@@ -51,16 +53,17 @@ impl RestoreMarker<'_> {
 
     /// False if the user may not write this tool's keys.
     pub fn begin(&self, cut: u64) -> Result<bool> {
-        Ok(query(self.server, &["HSET", RESTORES, &self.command, &cut.to_string()])? != Value::Null)
+        Ok(query(self.server, self.db, &["HSET", RESTORES, &self.command, &cut.to_string()])?
+            != Value::Null)
     }
 
     pub fn finish(&self) -> Result<()> {
-        query(self.server, &["HDEL", RESTORES, &self.command]).map(drop)
+        query(self.server, self.db, &["HDEL", RESTORES, &self.command]).map(drop)
     }
 }
 
 pub(crate) fn has_migration(server: &Server) -> Result<bool> {
-    Ok(query(server, &["EXISTS", MIGRATION])? == Value::Text(b"1".into()))
+    Ok(query(server, 0, &["EXISTS", MIGRATION])? == Value::Text(b"1".into()))
 }
 
 /// For `status`: names each migration and restore that is running or was interrupted. Returns
@@ -90,16 +93,18 @@ pub(super) fn survey(server: &Server) -> Survey {
 
 /// False only if the server denies this user the markers.
 pub(super) fn may_look(server: &Server) -> bool {
-    !matches!(query(server, &["HKEYS", RESTORES]), Ok(Value::Null))
+    !matches!(query(server, 0, &["HKEYS", RESTORES]), Ok(Value::Null))
 }
 
 fn describe(server: &Server, lines: &mut Vec<String>) -> Result<()> {
     let info = Info::parse(&command(server, &["INFO", "server"])?);
     lines.extend(info.unfinished_work().map(loading::advice));
-    if info.number("quoring_ready")? == 0 {
+    let closed = info.closed_databases();
+    lines.extend(closed.iter().map(|(db, work)| loading::advice_for_database(*db, work)));
+    if info.number("quoring_ready")? == 0 || closed.contains_key(&0) {
         return Ok(());
     }
-    let look = |args| match query(server, args)? {
+    let look = |args| match query(server, 0, args)? {
         Value::Null => bail!("the user needs the rights {READ_RIGHTS}"),
         reply => Ok(reply),
     };
@@ -113,10 +118,13 @@ fn describe(server: &Server, lines: &mut Vec<String>) -> Result<()> {
 }
 
 /// Follows redirects. Null if the user lacks permission.
-fn query(server: &Server, args: &[&str]) -> Result<Value> {
+fn query(server: &Server, db: u16, args: &[&str]) -> Result<Value> {
     let mut server = server.clone();
     for _ in 0..=REDIRECTS_MAX {
         let mut link = Link::open(&server)?;
+        if db != 0 {
+            link.ask(&["SELECT", &db.to_string()])?;
+        }
         link.send(args)?;
         let reply = link.read()?;
         let Value::Error(Refusal(text)) = &reply else { return Ok(reply) };

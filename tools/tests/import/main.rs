@@ -5,6 +5,7 @@ mod aof;
 mod dictionaries;
 mod failover;
 mod indexes;
+mod mapped;
 mod migrate;
 mod newer;
 mod redis;
@@ -140,7 +141,7 @@ fn a_damaged_or_unsupported_file_loads_nothing() {
     }
     target.import(&file_of(b"\0\x01a\x01b\x02\x01s\x02\x01x\x01x"), &[], 1, "offset 22");
     target.import(FILES[0], &["--check"], 0, "is sound");
-    let mixed = file_of(b"\x07\x01m\x09\x05\x01s\0\0\x01a\x01b\xfe\x10\0\x01c\x01d");
+    let mixed = file_of(b"\x07\x01m\x09\x05\x01s\0\0\x01a\x01b\xfe\x80\0\x01\0\0\0\x01c\x01d");
     target.import(&mixed, &[], 1, "2 unsupported");
     assert_eq!(target.run("DBSIZE"), Value::Integer(0));
     target.import(&mixed, &["--skip-unsupported"], 0, "imported 1 keys");

@@ -374,8 +374,22 @@ fn a_managed_source_comes_by_its_snapshot_and_events_over_tls() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn the_target_gets_the_databases_of_its_source() {
+    let (mut redis, mut target) = (Redis::start("--databases 1025"), Target::start());
+    redis.run("SELECT 17; SET early 1 EX 99");
+    let migration = Migration::following(redis.address, target.server.address(), "");
+    redis.run("MOVE early 300; SWAPDB 300 700; SELECT 1000; SET late 1");
+    migration.ask_for_cut_over();
+    migration.ends(0, "move the clients");
+    let script = "CONFIG GET databases => databases 1025; SELECT 1000; KEYS * => late; SELECT 700";
+    harness::cases::converse(&mut target.client, script);
+    assert_eq!(target.run("TTL early").flat().len(), 2);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn a_failure_is_named_and_leaves_the_source_writable() {
-    let (mut redis, mut target) = (Redis::start("--databases 20"), Target::start());
+    let (mut redis, mut target) = (Redis::start("--rename-command INCR BUMP"), Target::start());
     let (from, to) = (redis.address, target.server.address());
     let migration = Migration::following(from, to, "");
     target.run("SET stranger 1");
@@ -386,8 +400,8 @@ fn a_failure_is_named_and_leaves_the_source_writable() {
     Migration::start(to, from, "--flush-target").ends(2, "does not name a Quoring server");
     Migration::start(from, to, &format!("{WIPE} --scan")).ends(2, "needs the letters");
     let migration = Migration::following(from, to, WIPE);
-    redis.run("SET near 1 EX 99; SELECT 17; SET far 1");
-    migration.ends(2, "unsupported: SET far in database 17");
+    redis.run("SET near 1 EX 99; BUMP far");
+    migration.ends(2, "unsupported: the command BUMP far");
     assert_eq!(target.run("TTL near").flat().len(), 2);
 }
 

@@ -62,9 +62,10 @@ fn compressed_files_give_the_data_of_the_plain_one() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_migration_lists_unsupported_keys_before_it_flushes_the_target() {
-    let mut redis = Redis::start("--databases 20 --notify-keyspace-events EA");
+    let mut redis = Redis::start("--notify-keyspace-events EA");
     let mut target = Target::start();
-    redis.run("SET fine 1; SELECT 17; MSET a 1 b 1");
+    redis.run("SET fine 1; SETRANGE a 2000000 x; SETRANGE b 2000000 x");
+    target.run("CONFIG SET proto-max-bulk-len 1mb");
     target.run("SET old 1");
     for way in ["", "--scan"] {
         let flags = format!("--flush-target --yes-delete-live-data {way}");

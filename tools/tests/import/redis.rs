@@ -98,9 +98,17 @@ pub(crate) fn await_that(mut holds: impl FnMut() -> bool) {
 
 /// All keys of the first databases, with their values and deadlines.
 pub(crate) fn contents(client: &mut Client) -> BTreeMap<(usize, String), String> {
+    contents_of(client, [0, 1, 2, 3])
+}
+
+/// As [`contents`], for other databases in the place of the first.
+pub(crate) fn contents_of(
+    client: &mut Client,
+    numbers: [u16; 4],
+) -> BTreeMap<(usize, String), String> {
     let (mut ask, mut all) = (|line: &str| client.run(line).unwrap().flat(), BTreeMap::new());
     for database in (0..4).rev() {
-        if ask(&format!("SELECT {database}")) != "OK" {
+        if ask(&format!("SELECT {}", numbers[database])) != "OK" {
             continue;
         }
         for key in ask("KEYS *").split_whitespace() {

@@ -80,8 +80,7 @@ impl Walker {
 
     /// Whether the key's value is being written in pieces.
     pub(crate) fn is_writing(&self, database: &Database, key: &[u8]) -> bool {
-        database
-            .checkpoint_db
-            .is_some_and(|origin| self.walks[usize::from(origin)].contains_key(key))
+        let walks = database.checkpoint_db.and_then(|origin| self.walks.get(&origin));
+        walks.is_some_and(|walks| walks.contains_key(key))
     }
 }

@@ -194,7 +194,7 @@ impl Observed<'_> {
     /// Position and database of each key, in the order of their events.
     fn keys(&self) -> SmallVec<(usize, u16), 2> {
         let Observed { spec, args, db, .. } = *self;
-        let database = |at| args.get(at).and_then(|word| parse::database(word).ok()).unwrap_or(db);
+        let database = |at| args.get(at).and_then(parse::possible_database).unwrap_or(db);
         match spec.name {
             "move" => [(1, db), (1, database(2))].into(),
             "copy" => {

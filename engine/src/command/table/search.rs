@@ -180,7 +180,7 @@ commands! {
         run: Engine(explain), place: Read,
     }
     "ft.config" "(GET | SET):action name [value]" {
-        summary: "Reports the search settings, or sets the default dialect.",
+        summary: "Reports or changes the search settings.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -3, flags: [INDEX], acl: [], keys: [],
         run: Engine(config), place: Node,

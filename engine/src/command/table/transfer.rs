@@ -154,19 +154,22 @@ commands! {
         properties: [ForOperators],
         run: Container, place: Primary,
         subcommands: {
-            "begin" "work" {
-                summary: "Marks the database as incomplete, so that applications get LOADING.",
+            "begin" "work [db:int...]" {
+                summary: "Closes all data, or only some databases, to applications.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of clients",
-                arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
+                arity: -3, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
                 run: Server(Loading), place: Primary,
-                help: ["BEGIN <work>", "    Serves only clients named quoring-loader, until END."],
+                help: [
+                    "BEGIN <work> [<db> ...]",
+                    "    Serves only clients named quoring-loader, until END.",
+                ],
             }
-            "end" "" {
+            "end" "[db:int...]" {
                 summary: "Opens the database to applications with its current data.",
                 group: "server", since: "7.2.4", cost: "O(N), N the number of clients",
-                arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
+                arity: -2, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
                 run: Server(Loading), place: Primary,
-                help: ["END", "    Opens the database to applications."],
+                help: ["END [<db> ...]", "    Opens all data, or these databases, to applications."],
             }
             "help" "" {
                 summary: "Lists the subcommands of LOADING.",

@@ -96,7 +96,7 @@ impl Shard {
     /// Call after a series was removed, or its labels or rules have changed.
     #[cold]
     pub(crate) fn reindex_series(&mut self, db: u16, key: &[u8]) {
-        let table = &self.databases[usize::from(db)].table;
+        let table = &self.databases[db].table;
         let entry = table.get(table.hash(key), key);
         if let Some(series) = entry.and_then(Entry::resident).and_then(Series::in_value) {
             self.links.add(key, series);

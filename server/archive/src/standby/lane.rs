@@ -6,10 +6,10 @@
 use engine::effect::EffectLog;
 use engine::effect::decode::{Change, Decoder};
 use engine::keyspace::Shards;
-use engine::replay::relay::{UPSTREAM, relay};
+use engine::replay::relay::{UPSTREAM, relay, relay_flush};
 use engine::settings::Settings;
 use engine::shared::SharedBytes;
-use engine::system::{SYSTEM_SHARD, Section};
+use engine::system::{SYSTEM_SHARD, Section, databases};
 
 use super::progress::{NOT_JOINED, Progress, Stage};
 use super::role::{Mode, PASSWORD_RECORD, RECORD, Role, TIERING_RECORD, Token};
@@ -22,9 +22,14 @@ use crate::reader::Cursor;
 pub(crate) const COPIED_SECTIONS: [Section; 3] =
     [Section::Users, Section::Libraries, Section::Indexes];
 
+/// The settings that go with the data. A load needs the record of tiering earlier than these.
+pub(super) const COPIED_SETTINGS: [&[u8]; 3] =
+    [PASSWORD_RECORD, databases::RECORD, databases::CLOSED_RECORD];
+
 fn is_copied(section: Section, name: &[u8]) -> bool {
     COPIED_SECTIONS.contains(&section)
-        || section == Section::Settings && [TIERING_RECORD, PASSWORD_RECORD].contains(&name)
+        || section == Section::Settings
+            && (name == TIERING_RECORD || COPIED_SETTINGS.contains(&name))
 }
 
 fn is_login(section: Section, name: &[u8]) -> bool {
@@ -46,6 +51,8 @@ pub struct Batch {
     pub payload: Vec<u8>,
     /// The source's key count, if the batch ends at a cut.
     keys: Option<u64>,
+    /// The shard is emptied first. Only the shard knows which databases it has.
+    is_first_of_load: bool,
 }
 
 impl Batch {
@@ -70,6 +77,9 @@ impl Batch {
         settings: &Settings,
     ) -> Result<()> {
         let shard_id = usize::from(self.shard);
+        if self.is_first_of_load {
+            relay_flush(shards, shard_id, settings);
+        }
         let applied = relay(shards, shard_id, settings, payload);
         let error = match (applied, self.keys.zip(shards.get(shard_id).map(|it| it.key_count()))) {
             (Err(error), _) => error.to_string(),
@@ -79,10 +89,10 @@ impl Batch {
             _ => return Ok(()),
         };
         let (mut reset, stamp) = (EffectLog::default(), !self.progress.stamp);
-        reset.flush_all();
+        relay_flush(shards, shard_id, settings);
         let progress = Progress { stage: Stage::Image, stamp, token: None, ..self.progress };
         reset.set_upstream(&progress.encode());
-        relay(shards, shard_id, settings, &reset.payload()).expect("a flush fits any data");
+        relay(shards, shard_id, settings, &reset.payload()).expect("a position fits any data");
         Err(error.into())
     }
 }
@@ -104,6 +114,8 @@ pub(super) struct Lane {
     pub batched_progress: Progress,
     /// The shard has the users and the password of this cut already.
     pub logins_cut: u64,
+    /// The open batch begins a load.
+    pub begins_load: bool,
     nonce: u64,
 }
 
@@ -118,6 +130,7 @@ impl Lane {
             bytes,
             batched_progress: progress,
             logins_cut: 0,
+            begins_load: false,
             nonce,
         }
     }
@@ -221,7 +234,8 @@ impl Lane {
 
     /// Makes a batch of what has changed.
     pub(crate) fn close_batch(&mut self, keys: Option<u64>) {
-        if self.open_batch.is_empty() && self.progress == self.batched_progress {
+        if self.open_batch.is_empty() && !self.begins_load && self.progress == self.batched_progress
+        {
             return;
         }
         self.progress.stamp = self.nonce.wrapping_add(self.batches.len() as u64);
@@ -236,6 +250,7 @@ impl Lane {
             progress: self.batched_progress,
             payload,
             keys,
+            is_first_of_load: std::mem::take(&mut self.begins_load),
         });
     }
 }

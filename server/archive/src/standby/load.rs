@@ -9,9 +9,9 @@ use engine::hash::Hasher64;
 use engine::system::Section;
 
 use super::follower::Input;
-use super::lane::{COPIED_SECTIONS, Lane};
+use super::lane::{COPIED_SECTIONS, COPIED_SETTINGS, Lane};
 use super::progress::{Progress, Stage};
-use super::role::{PASSWORD_RECORD, TIERING_RECORD};
+use super::role::TIERING_RECORD;
 use crate::limits::BATCH_BYTES;
 use crate::object::{self, Kind, Record};
 use crate::plan::Plan;
@@ -28,7 +28,10 @@ pub(super) struct Load {
 impl Load {
     /// Empties the shard.
     pub(super) fn begin(lane: &mut Lane, plan: &Plan, history: u64, input: &Input) -> Load {
-        lane.open_batch.flush_all();
+        if !lane.open_batch.is_empty() {
+            lane.close_batch(None);
+        }
+        lane.begins_load = true;
         lane.progress = Progress {
             epoch: input.role.epoch,
             history,
@@ -108,8 +111,10 @@ impl Load {
         if self.shard != 0 {
             return;
         }
-        if let Some(record) = system.get(Section::Settings, PASSWORD_RECORD) {
-            lane.open_batch.edit_system(Section::Settings, PASSWORD_RECORD, Some(record));
+        for name in COPIED_SETTINGS {
+            if let Some(record) = system.get(Section::Settings, name) {
+                lane.open_batch.edit_system(Section::Settings, name, Some(record));
+            }
         }
         for section in COPIED_SECTIONS {
             let local = input.system.table(section).iter();

@@ -10,7 +10,6 @@ use engine::effect::decode::{Change, Decoder};
 use engine::hash::Hasher64;
 use engine::image;
 use engine::keyspace::{Shard, Shards, Space};
-use engine::limits::DATABASE_COUNT;
 use engine::replay::apply::apply_effects;
 use engine::settings::Settings;
 use engine::slot::{shard_of_slot, slot_of};
@@ -55,7 +54,7 @@ pub fn find_values(
                 _ if usize::from(shard) != shard_of_slot(slot, shard_count) => continue,
                 Kind::Block => {
                     _ = values.read(bytes, |head, value| {
-                        if keys.contains(head.key) && usize::from(head.db) < DATABASE_COUNT {
+                        if keys.contains(head.key) {
                             Space::new(&mut shards, &settings, head.db, 0).put(
                                 head.key,
                                 value.to_value(),

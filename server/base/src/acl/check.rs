@@ -119,6 +119,24 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// The databases that the command names or uses, each with the position of its argument, or 0.
+    pub fn databases(self) -> impl Iterator<Item = (usize, u16)> {
+        let Request { spec, args, db } = self;
+        let touches_data = spec.has(READONLY | flag::WRITE)
+            || spec.categories & category::KEYSPACE != 0
+            || spec.names_keys();
+        let (positions, uses_current) = match spec.full_name {
+            "select" | "swapdb" => (1..args.len(), false),
+            "move" => (2..3, true),
+            // Among COPY's options, only the argument after DB can be a number.
+            "copy" => (3..args.len(), true),
+            _ => (0..0, touches_data),
+        };
+        let named =
+            positions.filter_map(move |at| Some((at, parse::possible_database(args.at(at))?)));
+        named.chain(uses_current.then_some((0, db)))
+    }
+
     /// The command, key, channel or database that is refused.
     pub fn object(self, denial: Denial) -> &'a [u8] {
         match denial.reason {
@@ -169,25 +187,13 @@ impl<'a> Request<'a> {
     }
 
     fn denied_database(self, selector: &Selector) -> Option<usize> {
-        let Request { spec, args, db } = self;
-        if selector.has_all_databases() {
-            return None;
+        let spec = self.spec;
+        match spec.full_name {
+            _ if selector.has_all_databases() => None,
+            _ if spec.is(Property::ReadsAllKeys) && !spec.has(flag::WRITE) => Some(0),
+            "flushall" | "exportbegin" | "exportread" => Some(0),
+            _ => self.databases().find(|(_, db)| !selector.has_database(*db)).map(|(at, _)| at),
         }
-        let touches_data = spec.has(READONLY | flag::WRITE)
-            || spec.categories & category::KEYSPACE != 0
-            || spec.names_keys();
-        let (mut db_positions, uses_current) = match spec.full_name {
-            _ if spec.is(Property::ReadsAllKeys) && !spec.has(flag::WRITE) => return Some(0),
-            "flushall" | "exportbegin" | "exportread" => return Some(0),
-            "select" | "swapdb" => (1..args.len(), false),
-            "move" => (2..3, true),
-            // Among COPY's options, only the argument after DB can be a number.
-            "copy" => (3..args.len(), true),
-            _ => (0..0, touches_data),
-        };
-        db_positions
-            .find(|at| parse::database(args.at(*at)).is_ok_and(|db| !selector.has_database(db)))
-            .or((uses_current && !selector.has_database(db)).then_some(0))
     }
 
     fn denied_key(self, selector: &Selector) -> Option<usize> {

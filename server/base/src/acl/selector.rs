@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use engine::command::glob;
-use engine::limits::DATABASE_COUNT;
 
 use super::commands::Commands;
 use super::error::{
@@ -94,8 +93,9 @@ impl Selector {
         self.databases.as_ref().is_none_or(|databases| databases.contains(&db.into()))
     }
 
+    /// No list is complete, since the number of databases can be raised.
     pub(crate) fn has_all_databases(&self) -> bool {
-        self.databases.is_none() || (0..DATABASE_COUNT as u16).all(|db| self.has_database(db))
+        self.databases.is_none()
     }
 
     pub fn apply(&mut self, rule: &[u8], options: ParseOptions) -> Result<(), Why> {

@@ -71,10 +71,12 @@ impl User {
     }
 
     /// Whether the user gets the keyspace notifications of this key on the channels that it may
-    /// use. A mere listener has no key patterns, and gets all on the channels that it has by name.
+    /// use. A mere listener has no key patterns, and gets all of its databases on the channels
+    /// that it has by name.
     pub fn hears_of_key(&self, db: u16, key: &[u8]) -> bool {
         self.all_selectors().any(|it| it.has_database(db) && it.has_key(key, 0))
             || self.all_selectors().all(Selector::has_only_named_channels)
+                && self.all_selectors().any(|it| it.has_database(db))
     }
 
     /// Whether the user may read this key in every database or, with `None`, all keys. Logs do not

@@ -35,7 +35,6 @@ pub struct Discovery {
     /// The Redis version that clients are told.
     pub version: [u8; 3],
     pub replica_read_only: bool,
-    pub search_default_dialect: u8,
 }
 
 impl Default for Discovery {
@@ -55,7 +54,6 @@ impl Default for Discovery {
             sentinel_auth: true,
             version: [7, 4, 0],
             replica_read_only: true,
-            search_default_dialect: 1,
         }
     }
 }

@@ -14,6 +14,7 @@ use engine::command::glob;
 
 use super::access::USER;
 use super::cluster::{Cluster, Token};
+use super::disabled_commands::RENAME_COMMAND;
 use super::fixed::FIXED;
 use super::join::Join;
 use super::nearest::nearest;
@@ -76,9 +77,11 @@ impl Flags {
         let names = names.chain(redis_files::SETTINGS.map(|(name, _)| name));
         let values = names.chain(FIXED.iter().map(|fixed| fixed.name)).filter_map(words);
         let file = matches.get_one::<OsString>("config").map(PathBuf::from);
-        let users = matches.get_many::<OsString>(USER).into_iter().flatten();
-        let values: NamedValues =
-            values.chain(users.map(|line| (USER.into(), line.clone().into_vec()))).collect();
+        let repeated = [USER, RENAME_COMMAND].into_iter().flat_map(|name| {
+            let lines = matches.get_many::<OsString>(name).into_iter().flatten();
+            lines.map(move |line| (name.into(), line.clone().into_vec()))
+        });
+        let values: NamedValues = values.chain(repeated).collect();
         let is_from_env = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
         let from_env = values.iter().filter(|(name, _)| is_from_env(name)).cloned().collect();
         let includes = matches.get_many::<OsString>(INCLUDE).into_iter().flatten();
@@ -203,7 +206,7 @@ fn command() -> clap::Command {
                 .help_heading("Users")
                 .help("Initial ACL user; may be repeated"),
         )
-        .arg(flag(INCLUDE).action(ArgAction::Append).hide(true))
+        .args([INCLUDE, RENAME_COMMAND].map(|name| flag(name).action(ArgAction::Append).hide(true)))
         .args(redis_files::SETTINGS.map(|(name, _)| flag(name).hide(true)))
         .args(FIXED.iter().map(|fixed| flag(fixed.name).hide(true)))
 }

@@ -5,7 +5,8 @@
 //! - [`tls`]: TLS ports. [`access`]: users and logins. [`cpu_list`]: lists of CPUs.
 //! - [`discovery`]: cluster and Sentinel clients. [`healing`]: node names and replacement.
 //! - [`settings`]: the table that defines every setting. [`shared`]: cluster-wide settings.
-//! - [`fixed`]: Redis settings with a fixed value.
+//! - [`fixed`]: Redis settings with a fixed value. `modules`: those of its modules.
+//! - [`disabled_commands`]: commands that no user may run.
 //! - [`redis_conf`], [`redis_flags`]: Redis's file format and command line.
 //! - `redis_files`: refuses a start beside Redis's data. [`unix_socket`]: its settings.
 //! - [`stored_tls`]: TLS settings that outlast a restart.
@@ -18,6 +19,7 @@ pub mod archive;
 pub mod cluster;
 pub mod cpu_list;
 pub mod defrag;
+pub mod disabled_commands;
 pub mod discovery;
 pub mod encryption;
 pub mod fixed;
@@ -28,6 +30,7 @@ pub mod io_backend;
 pub mod join;
 pub mod log_filter;
 pub mod memory_text;
+mod modules;
 pub mod nearest;
 pub mod output_limits;
 pub(crate) mod redis_conf;
@@ -48,7 +51,8 @@ use cluster::{Cluster, Token};
 use discovery::Discovery;
 use engine::classes::Classes;
 use engine::keyspace::event_stream::EventStreams;
-use engine::settings::{EntryLimits, Eviction, Settings};
+use engine::limits::DATABASES_MIN;
+use engine::settings::{DatabaseCount, EntryLimits, Eviction, Settings};
 use engine::value::limits::EncodingLimits;
 use io_backend::Io;
 use join::Join;
@@ -159,6 +163,10 @@ pub struct Config {
     pub bind: Vec<IpAddr>,
     pub metrics: MetricsPort,
     pub dir: PathBuf,
+    /// The setting `databases`, which only asks for a count.
+    pub databases: usize,
+    /// The databases in effect. It never falls (ADR 132).
+    pub database_count: usize,
     /// All cores, active or not.
     pub cores: usize,
     /// The setting `cores-max`, or 0.
@@ -243,6 +251,8 @@ pub struct Config {
     /// The percentiles in INFO latencystats.
     pub latency_percentiles: Vec<f64>,
     pub enable_debug: DebugAccess,
+    pub disabled_commands: disabled_commands::DisabledCommands,
+    pub search: engine::search::Defaults,
     /// DEBUG SET-ACTIVE-EXPIRE.
     pub active_expire: bool,
     /// DEBUG SET-DISABLE-DENY-SCRIPTS.
@@ -348,6 +358,8 @@ impl Default for Config {
             bind: vec![IpAddr::from([127, 0, 0, 1])],
             metrics: MetricsPort::default(),
             dir: PathBuf::from(DIR_DEFAULT),
+            databases: DATABASES_MIN,
+            database_count: DATABASES_MIN,
             cores: 1,
             cores_max: 0,
             cores_min: None,
@@ -400,6 +412,8 @@ impl Default for Config {
             tracked_keys_max: 1_000_000,
             latency_percentiles: vec![50.0, 99.0, 99.9],
             enable_debug: DebugAccess::No,
+            disabled_commands: Default::default(),
+            search: Default::default(),
             active_expire: true,
             scripts_may_debug: false,
             busy_reply_threshold_ms: 5000,
@@ -517,8 +531,16 @@ impl Config {
         self.group_tick_ns() * GROUP_ELECTION_TICKS as u64
     }
 
+    /// Adopts the stored number of databases, or a higher one of a standalone server's setting.
+    pub fn raise_database_count(&mut self, records: &engine::system::Records) {
+        let own = if self.has_port_for_nodes() { 0 } else { self.databases };
+        let stored = engine::system::databases::count(records);
+        self.database_count = self.database_count.max(stored).max(own);
+    }
+
     pub fn engine_settings(&self) -> Settings {
         Settings {
+            databases: DatabaseCount { count: self.database_count, awaited: self.databases },
             encoding: self.encoding,
             string_bytes_max: self.proto_max_bulk_len,
             active_expire: self.active_expire,
@@ -527,7 +549,7 @@ impl Config {
             is_in_job: false,
             is_in_transaction: false,
             catalog: Default::default(),
-            search_dialect: self.discovery.search_default_dialect,
+            search: self.search,
             backfill_spare_bytes: usize::MAX,
             can_spare: self.can_spare.unwrap_or(|_| true),
             maxmemory_bytes: self.maxmemory_bytes,

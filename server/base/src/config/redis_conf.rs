@@ -7,8 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use super::access::{USER, join_rules};
+use super::disabled_commands::{RENAME_COMMAND, disabled_by};
 use super::nearest::{is_misspelling, nearest};
-use super::{fixed, settings};
+use super::{fixed, modules, settings};
 
 /// Name prefixes of ignored settings, such as those of Redis's persistence and replication.
 const IGNORED_PREFIXES: &[(&str, &str)] = &[
@@ -74,7 +75,6 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
 /// Unsupported settings that are rejected, because a deployment would depend on them.
 const REJECTED: &[(&str, &str)] = &[
     ("loadmodule", "modules cannot be loaded; JSON, search, time series and sketches are built in"),
-    ("rename-command", "commands cannot be renamed or switched off"),
     ("replicaof", "replicating from Redis is not supported; --nodes or --join form a cluster"),
     ("slaveof", "replicating from Redis is not supported; --nodes or --join form a cluster"),
 ];
@@ -120,7 +120,7 @@ pub(crate) fn is_redis_conf(text: &str) -> bool {
 
 /// Whether this is a Redis setting whose value is checked here.
 pub(crate) fn is_known(name: &str) -> bool {
-    fixed::find(name).is_some() || name == "databases" || REJECTED.iter().any(|(n, _)| *n == name)
+    fixed::find(name).is_some() || REJECTED.iter().any(|(n, _)| *n == name)
 }
 
 /// `is_setting` recognizes this server's startup settings; `read` loads included files.
@@ -189,6 +189,17 @@ fn parse_into(
             parsed.settings.push((name, join_rules(values)));
             continue;
         }
+        let texts = Vec::from_iter(values.iter().map(|it| String::from_utf8_lossy(it)));
+        let texts = Vec::from_iter(texts.iter().map(|it| &**it));
+        if name == RENAME_COMMAND {
+            let command = disabled_by(&texts).map_err(|why| line_error(&why))?;
+            parsed.settings.push((name, command.into()));
+            continue;
+        }
+        if name == modules::LOAD {
+            let settings = modules::settings_in(&texts).map_err(|why| line_error(&why))?;
+            parsed.settings.extend(settings.into_iter().map(|(name, it)| (name.into(), it.into())));
+        }
         let text = String::from_utf8_lossy(&value);
         let taken = take(&name, &text, is_setting).map_err(|why| line_error(&why));
         if ["replicaof", "slaveof"].contains(&&*name) {
@@ -223,11 +234,10 @@ pub(crate) fn take(
     if is_fixed_value {
         return Ok(Some(""));
     }
-    if name == "loadmodule" && is_built_in(value.split(' ').next().unwrap_or_default()) {
-        return match value.contains(' ') {
-            true => Err("this module is built in, and takes no arguments. Leave them out".into()),
-            false => Ok(Some("the module is built in")),
-        };
+    if name == modules::LOAD && modules::is_built_in(value.split(' ').next().unwrap_or_default()) {
+        return Ok(Some(
+            "the module is built in; its arguments count as the settings of that name",
+        ));
     }
     let is_unset = value.is_empty() || name.ends_with("of") && value.eq_ignore_ascii_case("no one");
     if let Some((_, why)) = REJECTED.iter().find(|(known, _)| *known == name) {
@@ -241,13 +251,10 @@ pub(crate) fn take(
         "appendonly" | "appendfsync" => {
             return Ok(Some("every write is on stable storage before its reply; --durability"));
         }
-        "databases" if value.parse().is_ok_and(|count: usize| count <= 16) => return Ok(Some("")),
-        "databases" => return Err("there are 16 databases".into()),
         _ => {}
     }
     if let Some(fixed) = fixed::find(name) {
-        // Stored values would depend on these, so they are not ignored.
-        if ["ts-", "bf-", "cf-"].iter().any(|prefix| name.starts_with(prefix)) {
+        if modules::changes_results(name) {
             return fixed::take(name, value).map(|()| Some(""));
         }
         return Ok(Some(fixed.instead));
@@ -256,7 +263,8 @@ pub(crate) fn take(
         return Ok(None);
     }
     let ignored = IGNORED_PREFIXES.iter().find(|(prefix, _)| name.starts_with(prefix));
-    let (_, advice) = ignored.ok_or_else(|| {
+    let advice = ignored.map(|(_, advice)| *advice).or_else(|| modules::advice(name));
+    let advice = advice.ok_or_else(|| {
         let known = settings::rows().filter(|setting| setting.is_told());
         match nearest(name, known.map(|setting| setting.name)) {
             Some(suggestion) => format!("unknown setting; did you mean '{suggestion}'?"),
@@ -287,13 +295,6 @@ fn consequence_of_ignoring(name: &str, value: &str) -> Option<&'static str> {
         }
         _ => None,
     }
-}
-
-fn is_built_in(module_path: &str) -> bool {
-    const NAMES: [&str; 7] =
-        ["redisearch", "rejson", "redisbloom", "redistimeseries", "search", "json", "valkey_bloom"];
-    let file = module_path.rsplit('/').next().unwrap_or_default();
-    file.trim_start_matches("lib").strip_suffix(".so").is_some_and(|name| NAMES.contains(&name))
 }
 
 /// Redacts a line for an error message.
@@ -390,7 +391,7 @@ mod tests {
     fn supported_settings_apply_and_others_are_reported() {
         let text = "# mine\r\nPORT 7000\r\nrequirepass \"a \\\"b\\\" \\x41\"\nsave 3600 1 300 100\n\
                     client-output-buffer-limit replica 256mb 64mb 60\nappendonly no\nhz 10\n\
-                    appendfsync everysec\ndbfilename 'dump.rdb'\nsave 60 10000\ndatabases 16";
+                    appendfsync everysec\ndbfilename 'dump.rdb'\nsave 60 10000";
         let parsed = found(text).unwrap();
         let settings = [
             ("port", "7000"),
@@ -402,6 +403,25 @@ mod tests {
         let names: Vec<_> =
             parsed.passed_over.iter().filter_map(|note| note.split(' ').next()).collect();
         assert_eq!(names, ["save", "appendonly", "appendfsync", "dbfilename"]);
+    }
+
+    #[test]
+    fn settings_of_modules_apply_or_are_reported_unless_they_change_results() {
+        let text = "loadmodule /opt/redisearch.so NOGC MAXSEARCHRESULTS 10000 timeout 9 WORKERS 4\n\
+                    loadmodule libsearch.so --reader-threads 8\nsearch-on-timeout fail\n\
+                    search-workers 4\nts-num-threads 8\njson.max-path-limit 64\n\
+                    search.reader-threads 8\nbf.bloom-fp-rate 0.010\nrename-command KEYS ''";
+        let parsed = found(text).unwrap();
+        let settings = [
+            ("search-max-search-results", "10000"),
+            ("search-timeout", "9"),
+            (RENAME_COMMAND, "KEYS"),
+        ];
+        assert_eq!(parsed.settings, settings.map(|(name, value)| (name.into(), value.into())));
+        let names = Vec::from_iter(parsed.passed_over.iter().filter_map(|it| it.split(' ').next()));
+        let ignored =
+            "loadmodule search-workers ts-num-threads json.max-path-limit search.reader-threads";
+        assert_eq!(names.join(" "), ignored);
     }
 
     #[test]
@@ -424,11 +444,14 @@ mod tests {
     fn settings_unsafe_to_ignore_are_rejected() {
         for (text, why) in [
             ("port 1\nuser a \">secret", "line 2, 'user': a quote is not closed"),
-            ("rename-command FLUSHALL \"\"", "commands cannot be renamed"),
+            ("rename-command FLUSHALL other", "commands cannot get another name"),
+            ("rename-command FLUSHALL", "a command and \"\" are expected"),
+            ("search-min-stem-len 2", "has '4' only"),
+            ("bf.bloom-fp-rate 0.001", "has '0.01' only"),
+            ("loadmodule redisearch.so NOGC EXTLOAD x.so", "search-ext-load"),
             ("replicaof 10.0.0.1 6379", "replicating from Redis"),
             ("loadmodule /opt/graph.so", "modules cannot be loaded"),
-            ("loadmodule redistimeseries.so RETENTION_POLICY 20", "takes no arguments"),
-            ("databases 32", "16 databases"),
+            ("loadmodule redistimeseries.so RETENTION_POLICY 20", "ts-retention-policy: this"),
             ("requirpass secret", "'requirpass': unknown setting"),
             ("prot 7000", "unknown setting"),
             ("requirepass \"open", "a quote is not closed"),

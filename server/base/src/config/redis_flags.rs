@@ -3,7 +3,8 @@
 
 use std::ffi::{OsStr, OsString};
 
-use super::redis_conf;
+use super::disabled_commands::{RENAME_COMMAND, disabled_by};
+use super::{modules, redis_conf};
 
 /// How many words a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +50,22 @@ pub(super) fn split(
             continue;
         }
         let text: Vec<_> = values.iter().map(|value| value.to_string_lossy()).collect();
+        if name == RENAME_COMMAND {
+            // In a Compose file, both values may stand in one argument, and keep their quotes.
+            let words =
+                text.iter().flat_map(|it| it.split(' ')).map(|it| it.trim_matches(['"', '\'']));
+            let command = disabled_by(&Vec::from_iter(words));
+            let command = command.map_err(|why| format!("--{name}: {why}"))?;
+            supported.push(format!("--{name}={command}").into());
+            continue;
+        }
+        if name == modules::LOAD {
+            let words = Vec::from_iter(text.iter().flat_map(|it| it.split(' ')));
+            let settings =
+                modules::settings_in(&words).map_err(|why| format!("--{name}: {why}"))?;
+            supported
+                .extend(settings.iter().map(|(name, value)| format!("--{name}={value}").into()));
+        }
         match redis_conf::take(&name, &text.join(" "), &|name| flag_arity(name).is_some()) {
             Ok(Some("")) => {}
             Ok(Some(advice)) => ignored.push(format!("--{name} ({advice})")),
@@ -97,7 +114,7 @@ mod tests {
 
     #[test]
     fn redis_flags_are_ignored_or_rejected() {
-        let given = "quoring --dir d --appendonly no --save 900 1 --databases 16 \
+        let given = "quoring --dir d --appendonly no --save 900 1 --hz 10 \
                      --cluster-token t --appendfsync always --loglevel warning --slowlog-maxlen 7";
         let (supported, ignored) = split_text(given).unwrap();
         assert_eq!(
@@ -108,7 +125,7 @@ mod tests {
         assert_eq!(names, ["--appendonly", "--save", "--loglevel"]);
         for (wrong, why) in [
             ("quoring --replicaof 10.0.0.1 6379", "--replicaof: replicating from Redis"),
-            ("quoring --databases 32", "--databases: there are 16 databases"),
+            ("quoring --loadmodule graph.so", "--loadmodule: modules cannot be loaded"),
         ] {
             let refused = split_text(wrong).unwrap_err();
             assert!(refused.starts_with(why), "{refused}");

@@ -25,10 +25,12 @@ pub(crate) use rows::TOPICS;
 pub(crate) use values::SetError;
 
 use super::access::USER;
+use super::disabled_commands::RENAME_COMMAND;
 use super::fixed::{self, FIXED, Fixed};
 use super::{Config, Durability};
 use crate::acl::password::Hash;
 
+pub const DATABASES: &str = "databases";
 pub const PASSWORD: &str = "requirepass";
 pub const PASSPHRASE: &str = "tls-key-file-pass";
 /// Never quoted in errors: a rejected value may be a key itself.
@@ -62,7 +64,9 @@ pub fn find_cluster_row(name: &str) -> Option<&'static Setting> {
 fn parse_local_settings(text: &str) -> Result<Vec<&'static str>, SetError> {
     let parse = |name| match find_cluster_row(name).map(|setting| setting.name) {
         None => Err(format!("'{name}' is not a cluster setting")),
-        Some(ARCHIVE_WINDOW | ENCRYPTION_REQUIRED) => Err(format!("{name} cannot differ by node")),
+        Some(ARCHIVE_WINDOW | DATABASES | ENCRYPTION_REQUIRED) => {
+            Err(format!("{name} cannot differ by node"))
+        }
         Some(name) => Ok(name),
     };
     text.split([' ', ',']).filter(|name| !name.is_empty()).map(parse).collect()
@@ -84,6 +88,7 @@ pub fn all(config: &Config) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
         rows().filter(|setting| setting.name != TOKEN).map(|setting| match setting.name {
             PASSWORD if config.overrides.is_password_outdated => (PASSWORD, Vec::new()),
             PASSWORD => (PASSWORD, config.requirepass.clone().unwrap_or_default()),
+            DATABASES => (DATABASES, config.database_count.to_string().into_bytes()),
             name => (name, (setting.get)(config).into_bytes()),
         });
     configurable
@@ -92,7 +97,9 @@ pub fn all(config: &Config) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
 
 /// Applies startup settings in table order, so of two aliases the later row wins.
 pub fn take_all(config: &mut Config, mut values: Vec<(String, Vec<u8>)>) -> Result<(), String> {
-    values.sort_by_key(|(name, _)| rows().position(|setting| setting.name == *name));
+    // Each `rename-command` adds to `disabled-commands`.
+    let position = |name: &str| rows().position(|setting| setting.name == name);
+    values.sort_by_key(|(name, _)| (name == RENAME_COMMAND, position(name)));
     for (name, value) in values {
         let value = OsStr::from_bytes(&value);
         let result = match find(&name) {
@@ -105,6 +112,9 @@ pub fn take_all(config: &mut Config, mut values: Vec<(String, Vec<u8>)>) -> Resu
                 let line = value.to_str().ok_or("a `user` line must be text")?;
                 config.access.lines += &format!("{USER} {}\n", line.replace(['\n', '\r'], " "));
                 Ok(())
+            }
+            None if name == RENAME_COMMAND => {
+                config.disabled_commands.add(&value.to_string_lossy())
             }
             None => fixed::take(&name, &value.to_string_lossy()),
         };

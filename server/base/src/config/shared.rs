@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Config;
 use super::archive::parse_duration;
-use super::settings::{self, ARCHIVE_WINDOW, ENCRYPTION_REQUIRED, PASSWORD};
+use super::settings::{self, ARCHIVE_WINDOW, DATABASES, ENCRYPTION_REQUIRED, PASSWORD};
 
 /// The name of the record in its section of the system keyspace.
 pub const RECORD: &[u8] = b"settings";
@@ -154,6 +154,13 @@ impl ClusterSettings {
         self.nodes.values().any(|report| report.has_tiering)
     }
 
+    /// The most databases that CONFIG SET or any node's file asks for. More of them harm nobody,
+    /// so no agreement is needed.
+    pub fn wanted_databases(&self) -> usize {
+        let files = self.nodes.values().map(|report| report.file_value(DATABASES));
+        files.chain(self.value(DATABASES)).filter_map(|it| it.parse().ok()).max().unwrap_or(0)
+    }
+
     /// `None` until the cluster has chosen a value.
     pub fn value(&self, name: &str) -> Option<&str> {
         let default = || DEFAULTS.get(name).filter(|_| self.is_complete);
@@ -183,7 +190,7 @@ impl ClusterSettings {
                 && !self.overrides_file_value(name, report.file_value(name))
                 && !report.local.contains_key(*name)
                 && !ARCHIVE_CONNECTION.contains(name)
-                && *name != TIERING
+                && ![DATABASES, TIERING].contains(name)
         };
         DEFAULTS.keys().copied().filter(drifts).collect()
     }

@@ -59,13 +59,15 @@ pub(crate) fn client_command(
             line.push('\n');
             connection.reply(|reply| reply.verbatim(&line));
         }
-        "list" => match ClientFilter::of_list(&context.auth.users, connection.client_id, args) {
-            Ok(filter) => {
-                let request = CoreRequest::Clients(filter);
-                fan_outs.ask(request, ReplyKind::ClientList);
+        "list" => {
+            match ClientFilter::of_list(context.known_to_filters(), connection.client_id, args) {
+                Ok(filter) => {
+                    let request = CoreRequest::Clients(filter);
+                    fan_outs.ask(request, ReplyKind::ClientList);
+                }
+                Err(text) => connection.reply(|reply| reply.error(&text)),
             }
-            Err(text) => connection.reply(|reply| reply.error(&text)),
-        },
+        }
         "pause" => client_pause(context, fan_outs, connection, args),
         "unpause" => fan_outs.ask(CoreRequest::Unpause, ReplyKind::Ok),
         "drain" if args.is(2, "on") || args.is(2, "off") => {
@@ -144,7 +146,7 @@ fn client_kill(
     args: Args<'_>,
 ) {
     let reply_kind = if args.len() == 3 { ReplyKind::KillOne } else { ReplyKind::Count };
-    match ClientFilter::from_kill_command(&context.auth.users, connection, args) {
+    match ClientFilter::from_kill_command(context.known_to_filters(), connection, args) {
         Ok(filter) => {
             let filter = filter.for_all_nodes(connection.client_id, args);
             fan_outs.ask(CoreRequest::KillClients(filter), reply_kind)

@@ -7,6 +7,7 @@ use base::config::{Config, settings, stored_tls};
 use engine::args::Args;
 use engine::command::glob;
 use engine::reply::Reply;
+use replication::version::Version;
 
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
@@ -113,6 +114,14 @@ fn config_set(
             return reply_set_error(connection, &name, &reason);
         }
         changes.push((name, value));
+    }
+    if changes.iter().any(|(name, _)| name == settings::DATABASES)
+        && candidate.databases > context.config.database_count
+        && context.lacks_version(Version::DATABASES)
+    {
+        let reason =
+            "more than 16 databases need cluster version 12. See quoring-ctl raise-version";
+        return reply_set_error(connection, settings::DATABASES, reason);
     }
     let (resident_bytes, system_bytes) = context.host.memory_bytes();
     if let Some((name, _)) =

@@ -175,9 +175,11 @@ pub(crate) fn info_text(
 fn info_server(context: &Context, store: &Store, replication: &Replication) -> String {
     let version = context.config.discovery.version_text();
     let uptime_s = context.now.mono_ns.saturating_sub(context.started.mono_ns) / 1_000_000_000;
-    let unfinished = super::loading::unfinished(context).map_or(String::new(), |work| {
+    let mut unfinished = super::bars::unfinished(context).map_or(String::new(), |work| {
         format!("quoring_unfinished:{}\r\n", String::from_utf8_lossy(work))
     });
+    let closed = context.bars.iter().flat_map(|bars| &bars.closed.0);
+    unfinished.extend(closed.map(|(db, work)| format!("quoring_closed_db{db}:{work}\r\n")));
     format!(
         "# Server\r\nredis_version:{version}\r\n\
          redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nquoring_version:{}\r\n\
@@ -186,7 +188,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
          process_id:{}\r\ntcp_port:{}\r\n\
          server_time_usec:{}\r\nlru_clock:{}\r\nuptime_in_seconds:{uptime_s}\r\n\
          uptime_in_days:{}\r\ncores:{}\r\nactive_cores:{}\r\nshards:{}\r\n\
-         run_id:{}\r\nhz:10\r\n\
+         quoring_databases:{}\r\nrun_id:{}\r\nhz:10\r\n\
          configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
          executable:{}\r\nconfig_file:{}\r\navailability_zone:{}\r\n\
          quoring_restart_obstacle:{}\r\nquoring_client_drain:{}\r\n{unfinished}{}",
@@ -201,6 +203,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
         context.config.cores,
         context.active_cores().count(),
         store.shards.count(),
+        context.config.database_count,
         context.shared.run_id,
         std::env::current_exe().unwrap_or_default().display(),
         context.config.file.as_deref().unwrap_or(Path::new("")).display(),
@@ -253,7 +256,7 @@ fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> Stri
          rdb_last_load_keys_expired:0\r\n\
          current_cow_peak:0\r\ncurrent_cow_size:0\r\ncurrent_cow_size_age:0\r\n\
          current_fork_perc:0.00\r\nmodule_fork_in_progress:0\r\nmodule_fork_last_cow_size:0\r\n",
-        u8::from(context.bars_logins),
+        u8::from(context.is_incomplete()),
         u8::from(store.log.is_some()),
         context.config.durability.name(),
         totals.shards.changes.saturating_sub(totals.shards.changes_saved),
@@ -349,11 +352,9 @@ fn info_cpu(context: &Context) -> String {
 
 fn info_keyspace(totals: &Snapshot) -> String {
     let mut text = String::from("# Keyspace\r\n");
-    for (db, (keys, expires)) in totals.databases.iter().enumerate() {
-        if *keys > 0 {
-            let ttl_ms = totals.ttls.average_ms(db);
-            text += &format!("db{db}:keys={keys},expires={expires},avg_ttl={ttl_ms}\r\n");
-        }
+    for (db, (keys, expires)) in &totals.databases.0 {
+        let ttl_ms = totals.ttls.average_ms(*db);
+        text += &format!("db{db}:keys={keys},expires={expires},avg_ttl={ttl_ms}\r\n");
     }
     text
 }

@@ -74,8 +74,8 @@ pub(crate) fn log_in(
             }
             record_failed_login(context, connection, Reason::Password, command, name, &rejection);
             // The restore may not have reached this user yet, and clients give up after WRONGPASS.
-            let may_be_restored = context.bars_logins && name != DEFAULT;
-            Err(if may_be_restored { super::loading::LOADING_ERROR } else { WRONG_PASSWORD })
+            let may_be_restored = context.is_incomplete() && name != DEFAULT;
+            Err(if may_be_restored { super::bars::LOADING_ERROR } else { WRONG_PASSWORD })
         }
     }
 }

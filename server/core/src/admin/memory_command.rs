@@ -48,7 +48,7 @@ pub(crate) fn write_memory(reply: &mut Reply<'_>, stats: &MemoryStats, view: Mem
 
 fn write_stats(reply: &mut Reply<'_>, stats: &MemoryStats) {
     let integer = |name, value: u64| (name, StatValue::Integer(value as i64));
-    let tables = stats.tables.iter().enumerate().filter(|(_, bytes)| **bytes > 0);
+    let tables = stats.tables.iter();
     let data = stats.used.saturating_sub(stats.at_start);
     let mut fields = vec![
         integer("peak.allocated", stats.used_peak),

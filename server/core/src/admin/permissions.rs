@@ -15,8 +15,8 @@ use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Shards;
 use engine::settings::VisibleKeys;
 
+use super::bars;
 use super::client::client_line;
-use super::loading::{LOADING_ERROR, is_barred};
 use crate::connection::Connection;
 use crate::connection::session::SessionChange;
 use crate::context::{COORDINATOR, Context};
@@ -66,10 +66,6 @@ fn check_restricted_user(
 ) -> CommandResult {
     if call_site == CheckSite::Direct && is_checked_by_follower(connection, spec) {
         return Ok(());
-    } else if is_barred(connection, spec) {
-        return Err(CommandError::new(LOADING_ERROR));
-    } else if call_site == CheckSite::Direct && is_part_of_sync(connection, spec, args) {
-        return Ok(());
     }
     let is_queued = call_site == CheckSite::Direct && connection.transaction.is_some();
     let (db, acl_context) = match call_site {
@@ -79,6 +75,13 @@ fn check_restricted_user(
         CheckSite::Script(db) => (db, "lua"),
     };
     let (request, user) = (Request { spec, args, db }, connection.login.user());
+    if let Some(error) = bars::error_of(connection, request) {
+        return Err(error);
+    } else if !user.is_limited()
+        || call_site == CheckSite::Direct && is_part_of_sync(connection, spec, args)
+    {
+        return Ok(());
+    }
     let Err(denial) = request.check(user) else {
         // The search route checks the keys that a label query has found.
         let is_deferred = is_queued || call_site == CheckSite::Direct && spec.group == "timeseries";
@@ -151,9 +154,10 @@ pub(crate) fn is_permitted(
     args: Args<'_>,
     db: u16,
 ) -> bool {
+    let request = Request { spec, args, db };
     !connection.login.is_limited()
-        || !is_barred(connection, spec)
-            && Request { spec, args, db }.check(connection.login.user()).is_ok()
+        || bars::error_of(connection, request).is_none()
+            && request.check(connection.login.user()).is_ok()
 }
 
 /// As [`check_permissions`] for a command that runs now, without a connection. Nothing is logged.
@@ -233,7 +237,7 @@ pub(super) fn check_indirect_keys(
 /// Refreshes a connection's permissions. False if its user is gone, or may no longer see what the
 /// connection listens to.
 pub(crate) fn refresh_login(context: &Context, connection: &mut Connection) -> bool {
-    connection.login.set_barred(context.bars_logins);
+    connection.login.set_bars(context.bars.as_ref());
     let (users, old_user) = (&context.auth.users, connection.login.user());
     let Some(user) = users.get_again(&old_user.name, old_user.generation) else { return false };
     if Arc::ptr_eq(old_user, user) {

@@ -5,6 +5,7 @@ use engine::command::parse;
 use engine::command::slots::NO_CLUSTER;
 use engine::command::spec::CommandSpec;
 use engine::reply::{Protocol, Reply};
+use replication::version::Version;
 
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
@@ -101,8 +102,14 @@ pub(crate) fn set_read_mode(
     connection.reply_ok();
 }
 
-pub(crate) fn select(connection: &mut Connection, args: Args<'_>) {
-    match parse::database(args.at(1)) {
+pub(crate) fn select(context: &Context, connection: &mut Connection, args: Args<'_>) {
+    let mut databases = context.settings.databases;
+    // Clients select as they connect, perhaps before this node has seen the cluster adopt its
+    // setting. The cluster never refuses that at this version.
+    if !context.lacks_version(Version::DATABASES) {
+        databases.count = databases.count.max(databases.awaited);
+    }
+    match parse::database(args.at(1), databases) {
         Ok(db) => {
             connection.change_session(SessionChange::Database(db));
             connection.reply_ok();

@@ -46,7 +46,7 @@ pub(crate) fn apply_user_records(
         auth.users.end_preview();
     }
     auth.users.set_records(records);
-    context.bars_logins = super::loading::unfinished(context).is_some();
+    context.bars = super::bars::current(context);
     let mut to_disconnect = Vec::new();
     for connection in clients.connections.iter_mut() {
         let User { name, generation, .. } = &*Arc::clone(connection.login.user());

@@ -19,7 +19,7 @@ use engine::system::{SYSTEM_SHARD, Section};
 use faults::Fault;
 
 use super::standby;
-use crate::admin::loading::LOADING_ERROR;
+use crate::admin::bars::LOADING_ERROR;
 use crate::connection::Connection;
 use crate::core::{Core, system};
 use crate::fan_outs::ReplyKind;

@@ -10,13 +10,15 @@ use std::sync::Arc;
 use base::acl::table::Users;
 use base::machine::io::Now;
 use engine::args::Args;
-use engine::limits::DATABASE_COUNT;
 use engine::number::parse_i64;
 use replication::group::NodeId;
 
 use super::Connection;
 use super::listener::Mode;
 use super::waiting::Waiting;
+
+/// What a filter may name: the users, and the number of databases.
+pub(crate) type Known<'a> = (&'a Users, usize);
 
 const SYNTAX: &str = "ERR syntax error";
 
@@ -109,7 +111,11 @@ impl ClientType {
 
 impl Condition {
     /// `option` is in upper case.
-    fn parse(users: &Users, option: &str, value: &[u8]) -> Result<Condition, String> {
+    fn parse(
+        (users, database_count): Known<'_>,
+        option: &str,
+        value: &[u8],
+    ) -> Result<Condition, String> {
         let text = String::from_utf8_lossy(value).into_owned();
         let integer = |name: &str| {
             parse_i64(value).ok_or(format!("ERR {name} is not an integer or out of range"))
@@ -134,7 +140,7 @@ impl Condition {
             "FLAGS" => Condition::Flags(letters("flags", FLAGS)?),
             "CAPA" => Condition::Capabilities(letters("capa", b"r")?),
             "DB" => {
-                let (db, last) = (integer(option)?, DATABASE_COUNT as i64 - 1);
+                let (db, last) = (integer(option)?, database_count as i64 - 1);
                 if !(0..=last).contains(&db) {
                     return Err(format!("ERR {option} number should be between 0 and {last}"));
                 }
@@ -194,13 +200,13 @@ impl ClientFilter {
 
     /// Either form of CLIENT KILL.
     pub(crate) fn from_kill_command(
-        users: &Users,
+        known: Known<'_>,
         caller: &Connection,
         args: Args<'_>,
     ) -> Result<ClientFilter, String> {
         let filter = match args.len() {
             3 => ClientFilter::of_peer(parse_address(args.at(2)).ok_or("ERR No such client")?),
-            _ => ClientFilter::of_kill(users, caller.client_id, args)?,
+            _ => ClientFilter::of_kill(known, caller.client_id, args)?,
         };
         let applied_at = caller.speaker.filter(|_| caller.session_flags.has_killed_at_follower);
         Ok(ClientFilter { applied_at, ..filter })
@@ -254,25 +260,25 @@ impl ClientFilter {
     }
 
     pub(crate) fn of_list(
-        users: &Users,
+        known: Known<'_>,
         caller_id: u64,
         args: Args<'_>,
     ) -> Result<ClientFilter, String> {
-        ClientFilter::parse(users, caller_id, args, false)
+        ClientFilter::parse(known, caller_id, args, false)
     }
 
     /// Parses the options of CLIENT KILL. The caller is skipped unless SKIPME is `no`.
     pub(crate) fn of_kill(
-        users: &Users,
+        known: Known<'_>,
         caller_id: u64,
         args: Args<'_>,
     ) -> Result<ClientFilter, String> {
-        ClientFilter::parse(users, caller_id, args, true)
+        ClientFilter::parse(known, caller_id, args, true)
     }
 
     /// A repeated option replaces the earlier one. Invalid ids get Redis's errors, not Valkey's.
     fn parse(
-        users: &Users,
+        known: Known<'_>,
         caller_id: u64,
         args: Args<'_>,
         is_kill: bool,
@@ -308,7 +314,7 @@ impl ClientFilter {
                             .collect::<Result<_, _>>()?,
                     )
                 }
-                _ => Condition::parse(users, &option, value)?,
+                _ => Condition::parse(known, &option, value)?,
             };
             let (kind, expected) = (discriminant(&condition), !option.starts_with("NOT-"));
             filter.conditions.retain(|old| {

@@ -61,7 +61,7 @@ impl Connection {
             Database(db) => self.select(db),
             Protocol(protocol) => self.protocol = protocol,
             Login(mut login) => {
-                login.set_barred(self.login.is_barred());
+                login.set_bars(self.login.bars());
                 self.login = login;
                 self.closing |= !self.may_keep_listening();
             }

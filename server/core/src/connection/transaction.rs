@@ -121,7 +121,7 @@ impl Transaction {
         self.edits_system |= spec.has(SYSTEM);
         match spec.run {
             Run::Server(ServerCommand::Select) => {
-                self.db = parse::database(args.at(1)).ok().or(self.db)
+                self.db = parse::possible_database(args.at(1)).or(self.db)
             }
             Run::Server(ServerCommand::Auth | ServerCommand::Hello) => {
                 self.logins.push(self.commands.len())

@@ -46,7 +46,7 @@ impl super::Context {
     /// The login of a new connection.
     pub(crate) fn initial_login(&self) -> Login {
         let mut login = Login::new(self.auth.users.default_user(), self.auth.users.is_open());
-        login.set_barred(self.bars_logins);
+        login.set_bars(self.bars.as_ref());
         login
     }
 }

@@ -86,8 +86,8 @@ pub struct Context {
     pub own_news: Vec<SpreadMessage>,
 
     pub auth: Auth,
-    /// The database is incomplete.
-    pub(crate) bars_logins: bool,
+    /// `None` if nothing is barred.
+    pub(crate) bars: Option<Arc<crate::connection::login::Bars>>,
     /// The term of shard 0, as the coordinator has announced it.
     pub(crate) first_shard_term: replication::ids::Term,
     pub(crate) outcomes: outcomes::AppliedOutcomes,
@@ -140,6 +140,22 @@ impl Context {
                 .busy_nodes
                 .recently_busy(self.now.mono_ns, self.config.election_timeout_ns()),
         }
+    }
+
+    /// Whether a restore or a copy is filling the whole database.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.bars.as_ref().is_some_and(|bars| bars.is_incomplete)
+    }
+
+    /// The users and the number of databases, which a filter of CLIENT LIST or KILL may name.
+    pub(crate) fn known_to_filters(&self) -> (&base::acl::table::Users, usize) {
+        (&self.auth.users, self.config.database_count)
+    }
+
+    /// Whether this node's cluster lacks a version. A standalone server has all.
+    pub(crate) fn lacks_version(&self, version: replication::version::Version) -> bool {
+        self.config.has_port_for_nodes()
+            && self.shared.cluster_version.load(std::sync::atomic::Ordering::Relaxed) < version.0
     }
 
     /// Whether the cluster's version has logged messages, and fences that name tunnels.
@@ -208,7 +224,7 @@ impl Context {
             pause: Pause::default(),
             system: SystemCopy { settings: NodeSettings::new(&config), ..SystemCopy::default() },
             auth: Auth::new(config.users()),
-            bars_logins: false,
+            bars: None,
             first_shard_term: replication::ids::Term(0),
             outcomes: Default::default(),
             authors: Default::default(),

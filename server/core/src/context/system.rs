@@ -50,6 +50,7 @@ impl SystemCopy {
 impl super::Context {
     /// Call after the configuration has changed.
     pub(crate) fn reload_settings(&mut self) {
+        self.config.raise_database_count(&self.system.released);
         let catalog = self.settings.catalog.clone();
         self.settings = engine::settings::Settings {
             catalog,

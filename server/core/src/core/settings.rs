@@ -6,6 +6,7 @@ use base::config::archive::{EVERY_MS_DEFAULT, EVERY_RECORD};
 use base::config::settings::PASSWORD;
 use base::config::shared::{Order, RECORD, display_value};
 use base::machine::io::Output;
+use engine::limits::DATABASES_MIN;
 use engine::system::{SYSTEM_SHARD, Section};
 use engine::tier::Mode;
 
@@ -123,7 +124,8 @@ fn write_standalone_records(core: &mut Core) -> Result<bool, String> {
         return Ok(false);
     };
     let has_record = shard.system.records().get(Section::Settings, RECORD).is_some();
-    if !has_record && !settings.are_worth_storing() {
+    let has_more_databases = context.config.database_count > DATABASES_MIN;
+    if !has_record && !has_more_databases && !settings.are_worth_storing() {
         return Ok(true);
     }
     let edits = settings_edits(context, shard, &settings.cluster);
@@ -146,6 +148,8 @@ pub(super) fn on_system_records(core: &mut Core) {
     let previous = context.system.settings.cluster.clone();
     let (public_id, node) = (context.public_id(), context.node.node);
     context.system.settings.load(&mut context.config, &context.system.released, public_id, node);
+    context.config.raise_database_count(&context.system.released);
+    context.settings.databases.count = context.config.database_count;
     if inherit_tiering(&mut core.context) {
         apply_values(core, &[]);
     }

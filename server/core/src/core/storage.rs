@@ -7,7 +7,7 @@
 use base::limits::{EXPIRED_PER_TURN_MAX, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS};
 use base::placement::ShardSet;
 use bytes::Bytes;
-use engine::limits::DATABASE_COUNT;
+use engine::keyspace::Shard;
 use faults::Fault;
 use replication::buggify::{self, Point};
 use replication::ids::{Index, Lsn, ShardId, Term};
@@ -398,6 +398,7 @@ impl Core {
         }
         self.replication.request_empty_entries(&self.context, &mut self.checkpoints);
         self.record_shard_roles();
+        self.store.shards.for_each_in_use(Shard::drop_empty_databases);
         self.record_totals();
         self.store.end_stalled_exports(&self.context);
         self.clients.migrations.close_idle(self.context.now.mono_ns);
@@ -466,7 +467,7 @@ impl Core {
         let shard_data = self.store.shards.get_mut(usize::from(shard)).filter(|_| !is_frozen);
         let Some(shard_data) = shard_data else { return budget };
         let skips_log = Fault::ExpiryUnlogged.is_injected() && shard_data.effects.is_empty();
-        for db in 0..DATABASE_COUNT as u16 {
+        for db in shard_data.database_numbers() {
             budget -= shard_data.expire_slice(db, self.context.now.unix_ms, budget).min(budget);
         }
         if skips_log {

@@ -11,7 +11,7 @@ use base::resp::is_http_request;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::export;
-use engine::command::search::{deletes_documents, new_default_dialect};
+use engine::command::search::{changed_setting, deletes_documents};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
     ALLOW_BUSY, BLOCKING, INDEX, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR, WRITE,
@@ -109,6 +109,13 @@ impl Core {
                     connection.closing = true;
                 });
             }
+            // That a command is unknown precedes every other error.
+            Err(_)
+                if table::find(args.at(0))
+                    .is_some_and(|it| self.context.config.disabled_commands.has(it)) =>
+            {
+                return self.reject_command(connection, args, table::unknown_command(args).0);
+            }
             Err(CommandError(text)) => {
                 if let Ok(spec) = find_command(args) {
                     self.context.measures.calls.reject(spec);
@@ -189,8 +196,8 @@ impl Core {
                 return false;
             }
         }
-        if let Some(dialect) = new_default_dialect(spec, args) {
-            let words = [&b"CONFIG"[..], b"SET", b"search-default-dialect", dialect];
+        if let Some(name) = changed_setting(spec, args) {
+            let words = [&b"CONFIG"[..], b"SET", name.as_bytes(), args.at(3)];
             self.check_and_admit(connection, OwnedArgs::from_words(words).as_args());
             return false;
         }
@@ -358,7 +365,7 @@ impl Core {
         match spec.run {
             Run::Server(Eval | Exec | Watch) => self.initial_job_shards(connection, spec, args),
             _ if spec.has(SHARD_CURSOR) => {
-                self.store.shards_of_cursor(spec, args, connection.db..connection.db + 1)
+                self.store.shards_of_cursor(spec, args, Some(connection.db))
             }
             _ => self.store.shards_needed(spec, args),
         }

@@ -55,7 +55,8 @@ pub(crate) fn begin_at_follower(core: &mut Core, connection: &mut Connection, ar
     }
     let mut command = Vec::new();
     write_command(&mut command, args.iter_from(0));
-    let Ok(filter) = ClientFilter::from_kill_command(&core.context.auth.users, connection, args)
+    let Ok(filter) =
+        ClientFilter::from_kill_command(core.context.known_to_filters(), connection, args)
     else {
         // The leader reports the error, or knows a user that is not here yet.
         return forward_to_leader(core, connection, &command, &[]);

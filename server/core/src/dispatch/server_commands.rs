@@ -66,7 +66,7 @@ impl Core {
         match command {
             Command::Ping => ping(connection, args),
             Command::Echo => connection.reply(|reply| reply.bulk(args.at(1))),
-            Command::Select => select(connection, args),
+            Command::Select => select(&self.context, connection, args),
             Command::Acl if spec.has(SYSTEM) => users::change_users(self, connection, name, args),
             // The next start would take the outdated users in the file for an edit.
             Command::Acl if name == "save" && !replication.has_current_users(context) => {

@@ -1,9 +1,10 @@
 //! Collects and resets a core's statistics.
 
+use std::collections::BTreeMap;
+
 use engine::keyspace::Shard;
 use engine::keyspace::event_stream::EventCounts;
 use engine::keyspace::shard::ShardStats;
-use engine::limits::DATABASE_COUNT;
 use replication::log::LogWriter;
 
 use crate::admin::answers::sum_snapshots;
@@ -13,7 +14,7 @@ use crate::core::Core;
 use crate::mesh::routing::fan_out::CoreResponse;
 use crate::metrics::checkpoints::CheckpointStats;
 use crate::metrics::counters::Counter;
-use crate::metrics::snapshot::{Snapshot, TtlSums};
+use crate::metrics::snapshot::{KeyCounts, Snapshot, TtlSums};
 
 impl Core {
     pub(crate) fn stats_snapshot(&mut self) -> Snapshot {
@@ -25,17 +26,16 @@ impl Core {
         let mut index_bytes = 0;
         let mut is_backfilling = false;
         let mut shards = ShardStats::default();
-        let (mut databases, mut table_bytes) = ([(0, 0); DATABASE_COUNT], [0; DATABASE_COUNT]);
+        let (mut databases, mut table_bytes) = (KeyCounts::default(), BTreeMap::new());
         for shard in store.shard_summaries(context) {
             add_stats(&mut shards, shard.stats);
             effect_bytes += shard.effect_bytes;
             unfreed += shard.unfreed;
             index_bytes += shard.index_bytes;
             is_backfilling |= shard.is_backfilling;
-            for (db, (keys, volatile, bytes)) in shard.databases.into_iter().enumerate() {
-                databases[db].0 += keys;
-                databases[db].1 += volatile;
-                table_bytes[db] += bytes;
+            for (db, keys, volatile, bytes) in shard.databases {
+                databases.add(db, (keys, volatile));
+                *table_bytes.entry(db).or_default() += bytes;
             }
         }
         let mut pubsub_clients = 0;
@@ -156,11 +156,10 @@ impl Core {
             return responses;
         }
         let mut sum = sum_snapshots(&responses);
-        sum.databases = std::array::from_fn(|db| {
-            let databases = self.store.shards.held().map(|shard| shard.database(db as u16));
-            databases
-                .fold((0, 0), |(keys, volatile), it| (keys + it.len(), volatile + it.volatile()))
-        });
+        sum.databases = KeyCounts::default();
+        for (db, database) in self.store.shards.held().flat_map(Shard::databases) {
+            sum.databases.add(db, (database.len(), database.volatile()));
+        }
         vec![CoreResponse::Snapshot(Box::new(sum))]
     }
 }

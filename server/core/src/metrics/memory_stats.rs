@@ -1,8 +1,9 @@
 //! Memory statistics for INFO, MEMORY STATS and MEMORY DOCTOR, in bytes unless noted.
 
+use std::collections::BTreeMap;
+
 use base::config::Config;
 use base::machine::host::Host;
-use engine::limits::DATABASE_COUNT;
 
 use super::snapshot::Snapshot;
 
@@ -17,7 +18,7 @@ pub(crate) struct MemoryStats {
     /// Log data not yet written. Not counted for eviction, which itself produces log data.
     pub log: u64,
     /// The tables of each database.
-    pub tables: [u64; DATABASE_COUNT],
+    pub tables: BTreeMap<u16, u64>,
     pub keys_count: u64,
     pub clients_count: u64,
     pub unfreed_count: u64,
@@ -47,8 +48,8 @@ impl MemoryStats {
             at_start: totals.empty_bytes,
             clients: totals.client_bytes,
             log: totals.log_bytes,
-            tables: totals.table_bytes,
-            keys_count: totals.databases.iter().map(|(keys, _)| *keys as u64).sum(),
+            tables: totals.table_bytes.clone(),
+            keys_count: totals.databases.0.values().map(|(keys, _)| *keys as u64).sum(),
             clients_count: totals.clients as u64,
             unfreed_count: totals.unfreed as u64,
             resident,
@@ -65,7 +66,7 @@ impl MemoryStats {
     }
 
     pub(crate) fn overhead(&self) -> u64 {
-        self.at_start + self.clients + self.log + self.tables.iter().sum::<u64>()
+        self.at_start + self.clients + self.log + self.tables.values().sum::<u64>()
     }
 
     pub(crate) fn dataset(&self) -> u64 {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use engine::keyspace::shard::ShardStats;
-use engine::limits::DATABASE_COUNT;
 
 use super::archive::ArchiveStats;
 use super::calls::CallCounts;
@@ -35,8 +34,7 @@ pub struct Snapshot {
     pub pubsub_clients: usize,
     /// Keys in the tracking tables, and pairs of a key and a reader.
     pub tracked: (usize, usize),
-    /// Per database: keys, and keys with an expiry.
-    pub databases: [(usize, usize); DATABASE_COUNT],
+    pub databases: KeyCounts,
     pub log_records: u64,
     pub log_durable: u64,
     /// Bytes of log writes begun, and of the effects (encoded key changes) in them.
@@ -53,7 +51,7 @@ pub struct Snapshot {
     /// Memory of clients, of log buffers with pending effects, and of each database's tables.
     pub client_bytes: u64,
     pub log_bytes: u64,
-    pub table_bytes: [u64; DATABASE_COUNT],
+    pub table_bytes: BTreeMap<u16, u64>,
     pub checkpoints: CheckpointStats,
     pub turns: TurnTimes,
     pub stages: StageStats,
@@ -74,30 +72,41 @@ pub struct Snapshot {
     pub archive: Option<ArchiveStats>,
 }
 
+/// By database that has keys: their number, and the number of those with an expiry.
+#[derive(Clone, Debug, Default)]
+pub struct KeyCounts(pub BTreeMap<u16, (usize, usize)>);
+
+impl KeyCounts {
+    pub(crate) fn add(&mut self, db: u16, (keys, volatile): (usize, usize)) {
+        if keys > 0 {
+            let sums = self.0.entry(db).or_default();
+            *sums = (sums.0 + keys, sums.1 + volatile);
+        }
+    }
+}
+
 /// By database: a number of keys, and the estimated sum of their TTLs in milliseconds.
 #[derive(Clone, Debug, Default)]
-pub struct TtlSums([(f64, f64); DATABASE_COUNT]);
+pub struct TtlSums(BTreeMap<u16, (f64, f64)>);
 
 impl TtlSums {
     pub fn of(shards: &engine::keyspace::Shards, now_ms: i64) -> TtlSums {
         let mut sums = TtlSums::default();
-        for shard in shards.in_use() {
-            for db in 0..DATABASE_COUNT {
-                let database = shard.database(db as u16);
-                if let Some(ms) = database.average_ttl_ms(now_ms) {
-                    sums.add(db, (database.volatile() as f64, database.volatile() as f64 * ms));
-                }
+        for (db, database) in shards.in_use().flat_map(|shard| shard.databases()) {
+            if let Some(ms) = database.average_ttl_ms(now_ms) {
+                sums.add(db, (database.volatile() as f64, database.volatile() as f64 * ms));
             }
         }
         sums
     }
 
-    fn add(&mut self, db: usize, (keys, ms): (f64, f64)) {
-        self.0[db] = (self.0[db].0 + keys, self.0[db].1 + ms);
+    fn add(&mut self, db: u16, (keys, ms): (f64, f64)) {
+        let sums = self.0.entry(db).or_default();
+        *sums = (sums.0 + keys, sums.1 + ms);
     }
 
-    pub(crate) fn average_ms(&self, db: usize) -> i64 {
-        (self.0[db].1 / self.0[db].0.max(1.0)) as i64
+    pub(crate) fn average_ms(&self, db: u16) -> i64 {
+        self.0.get(&db).map_or(0, |(keys, ms)| (ms / keys.max(1.0)) as i64)
     }
 }
 
@@ -139,7 +148,7 @@ impl Snapshot {
         self.log_bytes += other.log_bytes;
         self.defrag.add(&other.defrag);
         self.tiering.add(&other.tiering);
-        other.ttls.0.iter().enumerate().for_each(|(db, it)| self.ttls.add(db, *it));
+        other.ttls.0.iter().for_each(|(db, it)| self.ttls.add(*db, *it));
         self.unfreed += other.unfreed;
         self.index_bytes += other.index_bytes;
         self.is_backfilling |= other.is_backfilling;
@@ -148,13 +157,10 @@ impl Snapshot {
         self.standby = self.standby.take().or_else(|| other.standby.clone());
         self.archive = self.archive.take().or_else(|| other.archive.clone());
         self.scripts.add(&other.scripts);
-        for (sum, addend) in self.table_bytes.iter_mut().zip(&other.table_bytes) {
-            *sum += addend;
+        for (db, bytes) in &other.table_bytes {
+            *self.table_bytes.entry(*db).or_default() += bytes;
         }
-        for (sum, addend) in self.databases.iter_mut().zip(&other.databases) {
-            sum.0 += addend.0;
-            sum.1 += addend.1;
-        }
+        other.databases.0.iter().for_each(|(db, counts)| self.databases.add(*db, *counts));
     }
 
     fn add_commands(&mut self, other: &Snapshot) {

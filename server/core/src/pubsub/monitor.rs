@@ -51,6 +51,10 @@ impl Pubsub {
         args: Args<'_>,
     ) {
         if !self.listeners.monitors.is_empty() && !spec.has(ADMIN) {
+            // Redis shows SELECT in the database that it chooses.
+            let selects = matches!(spec.run, Run::Server(ServerCommand::Select));
+            let chosen = selects.then(|| parse::database(args.at(1), context.settings.databases));
+            let db = chosen.and_then(Result::ok).unwrap_or(db);
             write_line(&mut self.monitor_lines, context.now.unix_us, origin, db, spec, args);
             self.schedule_notices();
         }
@@ -89,11 +93,6 @@ fn write_line(
     spec: &CommandSpec,
     args: Args<'_>,
 ) {
-    // Redis shows SELECT in the database that it chooses.
-    let db = match spec.run {
-        Run::Server(ServerCommand::Select) => parse::database(args.at(1)).unwrap_or(db),
-        _ => db,
-    };
     let origin: &dyn std::fmt::Display = match &origin {
         Origin::Client(peer) => peer,
         Origin::Lua => &"lua",

@@ -101,7 +101,7 @@ impl Replication {
         let report = KillReport { id: kill.id, client_ids: Vec::new() };
         let ordered_ns = context.now.mono_ns.saturating_sub(kill.age_ns);
         let Ok(filter) =
-            ClientFilter::of_kill(&context.auth.users, kill.caller_id, command.as_args())
+            ClientFilter::of_kill(context.known_to_filters(), kill.caller_id, command.as_args())
         else {
             // This node does not have the user, and so none of its clients.
             return self.settings.send_settings(

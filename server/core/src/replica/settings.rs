@@ -12,7 +12,7 @@ use base::config::shared::{ClusterSettings, Electorate, Order, RECORD, Report};
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use engine::error::CommandError;
 use engine::keyspace::Shard;
-use engine::system::{Edit, SYSTEM_SHARD, Section};
+use engine::system::{Edit, SYSTEM_SHARD, Section, databases};
 use replication::group::NodeId;
 use replication::ids::ShardId;
 use replication::version::Version;
@@ -142,6 +142,7 @@ impl Replication {
             voters: voters.clone(),
             version: system_replica.group.version(),
             password: context.system.released.get(Section::Settings, PASSWORD_RECORD).cloned(),
+            database_count: databases::count(&context.system.released),
         });
         if !self.settings.has_submissions() && basis == self.settings.reconciled
             || !self.may_edit_system(context, store)
@@ -289,6 +290,13 @@ pub(crate) fn settings_edits(
         && shard.cluster_version >= Version::REVOCATIONS.0
     {
         edits.extend(settings.password_edit(records));
+    }
+    if shard.cluster_version >= Version::DATABASES.0 {
+        let wanted = settings
+            .wanted_databases()
+            .max(context.config.databases)
+            .max(context.config.database_count);
+        edits.extend(databases::raise(records, wanted));
     }
     edits
 }

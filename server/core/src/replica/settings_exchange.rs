@@ -71,6 +71,8 @@ pub(super) struct Basis {
     pub version: Version,
     /// The record for copies, which a standby gets from its source.
     pub password: Option<Bytes>,
+    /// The stored count. A standby gets its source's, which may be lower than its own.
+    pub database_count: usize,
 }
 
 pub(crate) struct Request {

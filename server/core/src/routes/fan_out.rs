@@ -379,7 +379,7 @@ impl Core {
                 if let (true, Some(CoreResponse::Snapshot(local))) =
                     (is_at_core_port, responses.first())
                 {
-                    sum.databases = local.databases;
+                    sum.databases = local.databases.clone();
                 }
                 let local = *is_at_core_port;
                 let text = info_text(context, store, replication, pubsub, &sum, sections, local);

@@ -134,7 +134,7 @@ impl Scripts {
             let mut entry = self.libraries.get(args.at(1)).ok_or(NOT_FOUND)?;
             key_count = count_keys(args, CommandError::new("ERR Bad number of keys provided"))?;
             if entry.function.is_none() {
-                let host = TopLevelHost::new(context, &mut self.log);
+                let host = TopLevelHost::without_limit(context, &mut self.log);
                 entry = self.libraries.instantiate(
                     args.at(1),
                     self.sandbox.get_or_insert_default(),

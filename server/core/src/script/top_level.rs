@@ -16,12 +16,19 @@ use crate::long_jobs::timer::Timer;
 pub(super) struct TopLevelHost<'a> {
     context: &'a Context,
     log: &'a mut Log,
-    timer: Timer,
+    /// `None` for a stored library.
+    timer: Option<Timer>,
 }
 
 impl<'a> TopLevelHost<'a> {
     pub(super) fn new(context: &'a Context, log: &'a mut Log) -> TopLevelHost<'a> {
-        TopLevelHost { context, log, timer: Timer::new(0) }
+        TopLevelHost { context, log, timer: Some(Timer::new(0)) }
+    }
+
+    /// A stored library has ended once, and runs the same way again. A slower node or a lower limit
+    /// must not make its functions fail.
+    pub(super) fn without_limit(context: &'a Context, log: &'a mut Log) -> TopLevelHost<'a> {
+        TopLevelHost { context, log, timer: None }
     }
 
     pub(super) fn run(
@@ -41,7 +48,7 @@ impl Host for TopLevelHost<'_> {
     }
 
     fn pace(&mut self, _: bool) -> Pace {
-        match self.timer.pace(self.context, false) {
+        match self.timer.as_mut().map_or(Pace::Go, |timer| timer.pace(self.context, false)) {
             Pace::Stop => Pace::Stop,
             Pace::Go | Pace::Pause => Pace::Go,
         }

@@ -3,8 +3,6 @@
 //! A core holds the shards that it owns or has borrowed, except those lent out. A held shard is
 //! available unless it is reserved for a cross-core transaction.
 
-use std::ops::Range;
-
 use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServedBy, ServerCommand};
@@ -18,7 +16,6 @@ use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use engine::command::{scan, spread_scan};
 use engine::keyspace::waiters::{Cause, Reading};
 use engine::keyspace::{Shard, ValueRef};
-use engine::limits::DATABASE_COUNT;
 use engine::system::SYSTEM_SHARD;
 use faults::Fault;
 
@@ -64,7 +61,7 @@ impl Store {
         }
         let (spec, args) = dry_run_deletion(spec, args).unwrap_or((spec, args));
         if spec.has(SHARD_CURSOR) {
-            return self.shards_of_cursor(spec, args, 0..DATABASE_COUNT as u16);
+            return self.shards_of_cursor(spec, args, None);
         }
         for position in key_positions(spec, args).unwrap_or_default() {
             add_shard(&mut needed, self.shards.shard_of(args.at(position as usize)) as u16);
@@ -82,13 +79,13 @@ impl Store {
         needed
     }
 
-    /// The shards of a command with a cursor. The keys of `databases` decide how far it may go.
+    /// The shards of a command with a cursor. The keys of `db`, or of all, decide how far it goes.
     #[inline(never)]
     pub(crate) fn shards_of_cursor(
         &self,
         spec: &CommandSpec,
         args: Args<'_>,
-        databases: Range<u16>,
+        db: Option<u16>,
     ) -> ShardSet {
         if self.shards.are_spread() && spec.is(Property::MatchesKeys) {
             let step = spread_scan::next_step(&self.shards, args);
@@ -96,7 +93,7 @@ impl Store {
         }
         let cursor = scan::parse_cursor(args.at(1)).unwrap_or(0);
         let first = scan::shard_of_cursor(cursor, self.shards.count());
-        let further = scan::further_shards_in(&self.shards, databases, first, args);
+        let further = scan::further_shards_in(&self.shards, db, first, args);
         let first = (!self.shards.is_hidden(first)).then_some(first);
         first.into_iter().chain(further).map(|shard| shard as u16).collect()
     }

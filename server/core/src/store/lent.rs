@@ -3,7 +3,7 @@
 use base::placement::ShardSet;
 use engine::keyspace::Shard;
 use engine::keyspace::shard::ShardStats;
-use engine::limits::DATABASE_COUNT;
+use smallvec::SmallVec;
 
 /// A shard's statistics for INFO.
 #[derive(Clone, Debug, Default)]
@@ -14,16 +14,14 @@ pub(crate) struct ShardSummary {
     pub index_bytes: usize,
     pub is_backfilling: bool,
     pub blocking_keys: [usize; 2],
-    /// Per database: keys, keys with an expiry, and table bytes.
-    pub databases: [(usize, usize, u64); DATABASE_COUNT],
+    /// Per database in use: its number, keys, keys with an expiry, and table bytes.
+    pub databases: SmallVec<(u16, usize, usize, u64), 2>,
 }
 
 impl ShardSummary {
     pub(crate) fn of(shard: &Shard) -> ShardSummary {
-        let database = |db| {
-            let database = shard.database(db as u16);
-            (database.len(), database.volatile(), database.table_bytes() as u64)
-        };
+        let used = shard.databases().filter(|(_, database)| !database.is_empty());
+        let counts = used.map(|(db, it)| (db, it.len(), it.volatile(), it.table_bytes() as u64));
         ShardSummary {
             stats: shard.stats,
             effect_bytes: shard.effects.memory_bytes() as u64,
@@ -31,7 +29,7 @@ impl ShardSummary {
             index_bytes: shard.index_bytes(),
             is_backfilling: shard.is_backfilling(),
             blocking_keys: shard.waiters.key_counts(),
-            databases: std::array::from_fn(database),
+            databases: counts.collect(),
         }
     }
 }

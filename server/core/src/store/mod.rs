@@ -113,7 +113,7 @@ impl Store {
             let mut summary = self.shards.get(shard).map(ShardSummary::of).or_else(cached)?;
             if self.shards.is_hidden(shard) {
                 // The shard's leader counts these keys.
-                summary.databases.iter_mut().for_each(|db| (db.0, db.1) = (0, 0));
+                summary.databases.iter_mut().for_each(|db| (db.1, db.2) = (0, 0));
             }
             Some(summary)
         })

@@ -17,8 +17,7 @@ use base::config::Config;
 use base::config::archive::{Archive, S3Settings};
 use engine::checkpoint::values::Values;
 use engine::keyspace::Shard;
-use engine::keyspace::digest::{Digest, digest_of_key, try_digest_of_database};
-use engine::limits::DATABASE_COUNT;
+use engine::keyspace::digest::{Digest, digest_of_key, try_digest_of_shard};
 use engine::rdb::pieces::PieceLimit;
 use engine::settings::Settings;
 use engine::system::Records;
@@ -200,9 +199,5 @@ fn replay_settings(config: &Config, local: &Local, shard_count: usize) -> Result
 }
 
 fn summary(shard: &Shard) -> Result<(Digest, Records), String> {
-    let mut digest = Digest::default();
-    for db in 0..DATABASE_COUNT as u16 {
-        digest ^= try_digest_of_database(shard, db)?;
-    }
-    Ok((digest, shard.system.records().clone()))
+    Ok((try_digest_of_shard(shard)?, shard.system.records().clone()))
 }

@@ -118,7 +118,7 @@ fn what_a_whole_file_holds_wrongly_is_said_with_its_block() {
         (b"\x09", &[], 0, 0, "version 9"),
         (&keys(2), &[KEY_A, b"\x3f"], 2, second, "unknown kind"),
         (&keys(2), &[KEY_A, KEY_A], 2, second, "duplicate key"),
-        (&keys(1), &[b"\x01\x10\x01a\x01v", KEY_A], 1, first, "no such database"),
+        (&keys(1), &[b"\x01\x10\x01a\x01v"], 1, first, "key count mismatch"),
         (&keys(3), &[KEY_A, KEY_B], 2, second, "key count mismatch"),
     ];
     for (contents, blocks, block, at, what) in cases {

@@ -1,13 +1,12 @@
 //! A digest of all data, independent of the shard count, used to verify a split.
 
 use engine::keyspace::Shards;
-use engine::keyspace::digest::{Digest, try_digest_of_database};
-use engine::limits::DATABASE_COUNT;
+use engine::keyspace::digest::{Digest, try_digest_of_shard};
 use engine::system::Records;
 
 #[derive(PartialEq, Eq)]
 pub struct Summary {
-    digests: [Digest; DATABASE_COUNT],
+    digest: Digest,
     /// Users and libraries.
     system: Option<Records>,
 }
@@ -21,12 +20,10 @@ impl Summary {
 
     /// Reads every key and value.
     pub(crate) fn read(shards: &Shards) -> Result<Summary, String> {
-        let mut digests = [Digest::default(); DATABASE_COUNT];
+        let mut digest = Digest::default();
         for shard in shards.held() {
-            for (db, sum) in (0..).zip(&mut digests) {
-                *sum ^= try_digest_of_database(shard, db)?;
-            }
+            digest ^= try_digest_of_shard(shard)?;
         }
-        Ok(Summary { digests, system: shards.get(0).map(|first| first.system.records().clone()) })
+        Ok(Summary { digest, system: shards.get(0).map(|first| first.system.records().clone()) })
     }
 }

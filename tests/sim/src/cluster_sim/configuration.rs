@@ -62,6 +62,7 @@ pub(crate) fn of_node(
         catch_up_log_bytes: pick(&mut catch_up, CATCH_UP_LOG_BYTES),
         catch_up_bytes_per_second: pick(&mut catch_up, [0, 1 << 20, 4 << 20, 64 << 20]),
         cores: 1,
+        databases: super::sessions::database_count(plan),
         shards: Some(shards),
         log_segment_bytes: match keeps_whole_log {
             true => LARGE_SEGMENT_BYTES,

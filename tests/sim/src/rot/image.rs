@@ -4,7 +4,6 @@ use base::config::Config;
 use engine::hash::Hasher64;
 use engine::keyspace::Shards;
 use engine::keyspace::digest::{Digest, digest_of_database};
-use engine::limits::DATABASE_COUNT;
 use engine::slot::{shard_of_slot, slot_of};
 use replication::log::limits::SEGMENT_BYTES_MIN;
 
@@ -174,9 +173,9 @@ pub(super) fn hasher() -> Hasher64 {
 }
 
 pub(super) fn state(shards: &Shards) -> State {
-    let digest = |shard| {
+    let digest = |shard: &engine::keyspace::Shard| {
         let mut sum = Digest::default();
-        (0..DATABASE_COUNT as u16).for_each(|db| sum ^= digest_of_database(shard, db));
+        shard.databases().for_each(|(db, _)| sum ^= digest_of_database(shard, db));
         sum.to_string()
     };
     shards.held().map(digest).collect()

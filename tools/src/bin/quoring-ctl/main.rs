@@ -62,6 +62,14 @@ enum Action {
         #[command(flatten)]
         at: ServerFlags,
     },
+    /// Undo an interrupted import or migration with --map-db: empty its databases, and open them
+    Discard {
+        /// The target's databases; stop the command that was filling them first
+        #[arg(long, value_name = "NUMBER", value_delimiter = ',', required = true)]
+        db: Vec<u16>,
+        #[command(flatten)]
+        at: ServerFlags,
+    },
     /// Keep the Redis or Valkey at --at equal to an archived database, then cut over to it
     #[command(mut_arg("at", |at| at.required(true).default_value(None).env(None)))]
     Mirror {
@@ -437,6 +445,7 @@ fn run_with_profile(
 fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
     match action {
         Action::Restore { options, at } => restore::restore(&options, &at.server()?, out),
+        Action::Discard { db, at } => tools::ctl::loading::discard(&db, &at.server()?, out),
         Action::UndoFlush { options, at } => undo_flush::run(&options, &at.server()?, out),
         Action::RestoreShard { options, at } => shards::restore::run(&options, &at.server()?, out),
         Action::DeleteKeys { options, at } => delete::run(&options, &at.server()?, out),

@@ -13,7 +13,7 @@ use super::replay::sequence::{Command, Sequence};
 use super::replay::{HOLD_MS_DEFAULT, Replay};
 use super::source::{self, Source};
 use super::support::Support;
-use super::{FileSummary, Options, check, has_keys};
+use super::{FileSummary, Options, check};
 use crate::ctl::capacity::Demand;
 use crate::ctl::client::Server;
 use crate::ctl::failover::Failover;
@@ -40,14 +40,15 @@ pub(super) fn import(options: &Options, server: &Server, out: &mut impl Write) -
     if !options.check {
         require_together(server, "an AOF")?;
     }
+    let mut support = Support::of((!options.check).then_some(server), &options.map)?;
+    let has_keys = !options.check && options.has_keys(server)?;
     // Only an earlier attempt can have written to a database that it has closed.
-    let is_repeated = !options.check && unfinished_work(server)?.as_deref() == Some(WORK);
-    ensure!(
-        options.check || is_repeated || !has_keys(server)?,
-        "the server has keys; an AOF needs an empty one"
-    );
+    let is_repeated = match options.map.is_given() {
+        true => has_keys,
+        false => !options.check && unfinished_work(server)?.as_deref() == Some(WORK),
+    };
+    ensure!(is_repeated || !has_keys, "the server has keys; an AOF needs an empty one");
     let (name, mut summary) = (options.file.display(), FileSummary::default());
-    let mut support = Support::of((!options.check).then_some(server))?;
     let mut demand = Demand::default();
     let checked = check_all(options, &mut summary, &mut support, &mut demand, out);
     let (mut files, command_count) = match checked {
@@ -57,6 +58,10 @@ pub(super) fn import(options: &Options, server: &Server, out: &mut impl Write) -
         }
         checked => checked?,
     };
+    if !options.check {
+        let clashes = support.libraries.take_clashes(server)?;
+        clashes.into_iter().for_each(|clash| summary.count_unsupported(clash));
+    }
     let Some(summary) = options.accept(Ok(summary), out)? else { return Ok(false) };
     if !options.check && !options.accept_size(&demand, &mut Failover::open(server)?, out)? {
         return Ok(false);
@@ -66,15 +71,16 @@ pub(super) fn import(options: &Options, server: &Server, out: &mut impl Write) -
         return Ok(writeln!(out, "{name} is sound: {amount}").map(|()| true)?);
     }
     let target = &mut Failover::open(server)?;
-    let loading = Loading::begin(target, WORK, Closes::IfEmpty)?;
+    let loading = Loading::begin_in(&options.map, target, &options.work(WORK), Closes::IfEmpty)?;
     let remedy = if loading.is_closed() { "" } else { "; FLUSHALL before the next import" };
     let mut replay_all = || {
-        let mut replay = Replay::open(server, HOLD_MS_DEFAULT, options.rate)?;
+        let mut replay = Replay::open(server, &options.map, HOLD_MS_DEFAULT, options.rate)?;
         let cleared = if is_repeated { replay.clear() } else { Ok(()) };
         let sent = cleared
             .and_then(|()| replay.add_dictionaries(&support))
             .and_then(|()| files.iter_mut().try_for_each(|it| send(it, &support, &mut replay)));
         replay.end(sent).map_err(|error| anyhow!("{error:#}{remedy}"))?;
+        support.libraries.copy(server)?;
         support.create_indexes(server, out)
     };
     loading.conclude(target, replay_all())?;
@@ -102,6 +108,9 @@ fn check_all(
             match support.command_refusal(command) {
                 None => count += 1,
                 Some(refusal) => summary.count_unsupported(refusal),
+            }
+            if support.map.is_given() && command.args.is(0, "function") {
+                support.libraries.on_command(command.args)?;
             }
             Ok(())
         });

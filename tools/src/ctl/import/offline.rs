@@ -54,7 +54,7 @@ fn pack(
     let mut summary = FileSummary::default();
     let mut key_hashes = Vec::new();
     let mut libraries = Vec::new();
-    let (built, mut support) = (Cell::new(None), Support::of(None)?);
+    let (built, mut support) = (Cell::new(None), Support::of(None, &Default::default())?);
     let build = |input: &mut Input<'_>, encoding| {
         let value = rdb::build(input, encoding, &settings.encoding, &hashers[0])?;
         Ok(value.map(|value| built.set(Some(value))).is_some())

@@ -6,24 +6,31 @@
 //! A deadline is an expiry time. During the replay, near deadlines are held (moved far ahead), and
 //! at the end they are released (restored). The marker is a key at the target that numbers the
 //! applied batches.
+//!
+//! Callers and `omissions` use the source's numbers of databases. `deadlines` and `target` use the
+//! target's.
 
 mod deadlines;
 mod omissions;
 pub(crate) mod sequence;
 mod target;
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use deadlines::Deadlines;
-use engine::limits::DATABASE_COUNT;
+use engine::command::parse::possible_database;
+use engine::command::spec::CommandSpec;
 use engine::number::parse_i64;
 use engine::rdb;
 use engine::rdb::input::Input;
 use engine::rdb_file::reader::Record;
 use omissions::Omissions;
-use sequence::Command;
+use sequence::{Command, database_positions};
 use target::{MARKER, Target};
 
 use super::commands::{Key, Outlet, record_mark};
@@ -31,6 +38,7 @@ use super::source::{self, Entry, Source};
 use super::support::Support;
 use crate::ctl::access::{SCAN_PROBE, require_visible};
 use crate::ctl::client::{self, Server};
+use crate::ctl::databases::{self, DatabaseMap};
 use crate::ctl::event_streams::{self, is_stream_key};
 use crate::ctl::failover::Failover;
 use crate::ctl::status::Info;
@@ -53,13 +61,23 @@ pub(crate) struct Replay {
     /// The keys to which the target appends events. The source's keys of these names are left out.
     pub(crate) event_streams: Vec<String>,
     pub(crate) omissions: Omissions,
+    map: DatabaseMap,
+    /// The target's database for the current command.
     database: usize,
+    /// The target's databases that this run has used, and the number that it can have.
+    used_databases: BTreeSet<usize>,
+    database_count: usize,
     /// When the current commands came from the source. Redis before 7.0 sends relative times.
     pub received_at: Option<Instant>,
 }
 
 impl Replay {
-    pub(crate) fn open(server: &Server, hold_ms: u64, rate: Option<NonZeroU32>) -> Result<Replay> {
+    pub(crate) fn open(
+        server: &Server,
+        map: &DatabaseMap,
+        hold_ms: u64,
+        rate: Option<NonZeroU32>,
+    ) -> Result<Replay> {
         let info = Info::parse(&client::command(server, &["INFO"])?);
         ensure!(info.text("quoring_version").is_ok(), "--at does not name a Quoring server");
         ensure!(
@@ -67,14 +85,17 @@ impl Replay {
             "the server may evict keys between two commands: set maxmemory-policy to noeviction \
              until all data is there"
         );
-        let mut target = Target::open(server)?;
+        let mut target = Target::open(server, map.home().into())?;
         target.megabytes_per_second = rate;
-        let [seconds, micros] = target.query(0, &["TIME"])?.pair()?;
+        let [seconds, micros] = target.query(target.home, &["TIME"])?.pair()?;
         let now_ms = seconds.number()? * 1000 + micros.number()? / 1000;
         Ok(Replay {
             target,
             deadlines: Deadlines::new(hold_ms as i64, now_ms),
+            map: map.clone(),
             database: 0,
+            used_databases: BTreeSet::new(),
+            database_count: info.possible_database_count(),
             event_streams: event_streams::live_keys(&info),
             omissions: Omissions::default(),
             received_at: None,
@@ -85,17 +106,21 @@ impl Replay {
     pub(crate) fn load(&mut self, entry: &Entry<'_>) -> Result<()> {
         match entry.record {
             Record::Key { ref name, expires_at_ms, encoding } => {
-                self.database = checked_database(entry.database)?;
                 let key = Key { name, expires_at_ms, encoding, value: entry.value };
-                self.send_key(&key, entry.expanded_bytes)
+                self.send_key(entry.database as usize, &key, entry.expanded_bytes)
             }
-            Record::Functions(ref source) => self.run(0, &[b"FUNCTION", b"LOAD", source]),
+            Record::Functions(ref source) => self.load_library(source),
             Record::ModuleKey(ref name) | Record::ForeignKey { ref name, .. } => {
                 bail!("unsupported: the key \"{}\"", name.escape_ascii())
             }
             Record::Dictionaries(_) | Record::Template { .. } => Ok(()),
             Record::Database(_) | Record::End { .. } => Ok(()),
         }
+    }
+
+    /// With a map, libraries are not replayed: see [`super::libraries`].
+    pub(crate) fn load_library(&mut self, source: &[u8]) -> Result<()> {
+        if self.map.is_given() { Ok(()) } else { self.run(0, &[b"FUNCTION", b"LOAD", source]) }
     }
 
     pub(crate) fn add_dictionaries(&mut self, support: &Support) -> Result<()> {
@@ -147,10 +172,26 @@ impl Replay {
                 let at_ms = (*time != b"0").then(|| self.to_unix_ms(form.as_bytes(), time));
                 self.restore(command.database, key, payload, at_ms.transpose()?)?;
             }
-            _ => self.run(command.database, &args)?,
+            _ if !self.map.is_given() => self.run(command.database, &args)?,
+            _ => self.run_mapped(spec, command.database, &args)?,
         }
         self.target.keeps_together = command.is_continued;
         self.target.flush_if_full()
+    }
+
+    /// Runs a command so that it touches only the mapped databases.
+    fn run_mapped(&mut self, spec: &CommandSpec, database: usize, args: &[&[u8]]) -> Result<()> {
+        let mut sources = Vec::from_iter(self.map.pairs().iter().map(|it| usize::from(it.0)));
+        match spec.name {
+            "flushall" => sources.into_iter().try_for_each(|it| self.run(it, &[b"FLUSHDB"])),
+            "flushdb" if !sources.contains(&database) => Ok(()),
+            "swapdb" => self.run(sources.swap_remove(0), args),
+            _ if spec.group == "scripting" => Ok(()),
+            name if spec.group == "search" && !self.map.keeps_indexes() => {
+                bail!("unsupported: {}, without --map-db 0=0", name.to_uppercase())
+            }
+            _ => self.run(database, args),
+        }
     }
 
     /// Leaves out a command, which may end a transaction.
@@ -170,40 +211,67 @@ impl Replay {
         let (encoding, value) = rdb::unseal(payload).with_context(unsupported)?;
         let mut input = Input::new(value, u64::MAX);
         if !source::skip_value(&mut input, encoding).with_context(unsupported)? {
-            return self.run(database, &[b"DEL", name]);
+            return self.delete(database, name);
         }
-        self.database = checked_database(database)?;
-        self.send_key(&Key { name, expires_at_ms, encoding, value }, input.expanded_bytes())
+        let key = Key { name, expires_at_ms, encoding, value };
+        self.send_key(database, &key, input.expanded_bytes())
     }
 
-    fn send_key(&mut self, key: &Key<'_>, expanded_bytes: u64) -> Result<()> {
-        match self.omissions.omits_value(self.database, key, expanded_bytes) {
+    /// The target has no key of a database that is not mapped.
+    pub(crate) fn delete(&mut self, database: usize, name: &[u8]) -> Result<()> {
+        self.map.target_of(database).map_or(Ok(()), |_| self.run(database, &[b"DEL", name]))
+    }
+
+    fn send_key(&mut self, database: usize, key: &Key<'_>, expanded_bytes: u64) -> Result<()> {
+        self.database = self.use_database(database)?;
+        match self.omissions.omits_value(database, key, expanded_bytes) {
             true => self.send(&[b"DEL", key.name]),
             false => key.send(expanded_bytes, self).map(drop),
         }
     }
 
-    pub(crate) fn run(&mut self, database: usize, args: &[&[u8]]) -> Result<()> {
-        self.database = checked_database(database)?;
-        self.send(args)
+    fn run(&mut self, database: usize, args: &[&[u8]]) -> Result<()> {
+        self.database = self.use_database(database)?;
+        let mut numbers = Vec::new();
+        for at in database_positions(args) {
+            let source = parse_i64(args[at]).context("a database is not a number")?;
+            numbers.push((at, self.use_database(source)?.to_string()));
+        }
+        let mut args = Cow::Borrowed(args);
+        numbers.iter().for_each(|(at, number)| args.to_mut()[*at] = number.as_bytes());
+        self.send(&args)
     }
 
-    /// Deletes the target's keys, indexes and libraries. Its event streams stay.
+    /// Deletes the target's keys, indexes and libraries or, with a map, only what the mapped
+    /// databases have. Event streams stay.
     pub(crate) fn clear(&mut self) -> Result<()> {
         self.omissions.keys.clear();
-        if self.event_streams.is_empty() {
-            self.run(0, &[b"FLUSHALL"])?;
-        } else {
-            for index in self.target.query(0, &["FT._LIST"])?.items()? {
-                self.run(0, &[b"FT.DROPINDEX", &index.bytes()?])?;
+        if !self.event_streams.is_empty() {
+            if self.map.keeps_indexes() {
+                for index in self.target.query(0, &["FT._LIST"])?.items()? {
+                    self.run(0, &[b"FT.DROPINDEX", &index.bytes()?])?;
+                }
             }
             self.delete_where(|_| true)?;
+        } else if self.map.is_given() {
+            for (source, _) in self.map.pairs().to_vec() {
+                self.run(source.into(), &[b"FLUSHDB"])?;
+            }
+        } else {
+            self.run(0, &[b"FLUSHALL"])?;
         }
-        self.run(0, &[b"FUNCTION", b"FLUSH"])
+        if self.map.is_given() { Ok(()) } else { self.run(0, &[b"FUNCTION", b"FLUSH"]) }
     }
 
     pub(crate) fn delete_where(&mut self, should_delete: impl Fn(&[u8]) -> bool) -> Result<()> {
-        (0..DATABASE_COUNT).try_for_each(|database| self.delete_in(database, &should_delete))
+        let sources: BTreeSet<usize> = if self.map.is_given() {
+            self.map.pairs().iter().map(|(source, _)| usize::from(*source)).collect()
+        } else {
+            // A follower's INFO may not yet show the latest writes.
+            let listed = self.keyspace()?;
+            listed.databases().map(usize::from).chain(self.used_databases.clone()).collect()
+        };
+        sources.into_iter().try_for_each(|database| self.delete_in(database, &should_delete))
     }
 
     pub(crate) fn delete_in(
@@ -211,11 +279,15 @@ impl Replay {
         database: usize,
         should_delete: impl Fn(&[u8]) -> bool,
     ) -> Result<()> {
+        if self.map.target_of(database).is_none() {
+            return Ok(());
+        }
+        let target_db = self.use_database(database)?;
         self.omissions.keys.retain(|(db, key)| *db != database || !should_delete(key));
-        require_visible(self.target.query(database, &SCAN_PROBE)).context("the target")?;
+        require_visible(self.target.query(target_db, &SCAN_PROBE)).context("the target")?;
         let mut cursor = String::from("0");
         loop {
-            let reply = self.target.query(database, &["SCAN", &cursor, "COUNT", "10000"])?;
+            let reply = self.target.query(target_db, &["SCAN", &cursor, "COUNT", "10000"])?;
             let [next, keys] = reply.pair()?;
             for key in keys.items()? {
                 let key = key.bytes()?;
@@ -247,7 +319,7 @@ impl Replay {
 
     /// The target's keys without a deadline, not counting the marker and event streams.
     pub(crate) fn lasting_keys(&mut self) -> Result<u64> {
-        let info = Info::parse(&self.target.query(0, &["INFO", "keyspace"])?.text()?);
+        let info = self.keyspace()?;
         let mut own_count = 1;
         for db in info.databases().filter(|_| !self.event_streams.is_empty()) {
             let keys = self.event_streams.iter().map(String::as_str);
@@ -276,9 +348,29 @@ impl Replay {
         let released = self.deadlines.release(&mut self.target);
         let outcome = outcome.and_then(|value| released.map(|()| value));
         if outcome.is_ok() || self.target.is_untouched() {
-            self.target.query(0, &["DEL", MARKER])?;
+            self.target.query(self.target.home, &["DEL", MARKER])?;
         }
         outcome
+    }
+
+    /// The key counts of the target's databases that this replay fills.
+    fn keyspace(&mut self) -> Result<Info> {
+        let text = self.target.query(self.target.home, &["INFO", "keyspace"])?.text()?;
+        Ok(Info::parse(&text).limited_to(self.map.targets().as_deref()))
+    }
+
+    /// Returns the target's database for one of the source, and makes sure that it exists. If
+    /// SELECT failed, keys would go to another one.
+    fn use_database(&mut self, source: impl TryInto<u16> + Display + Copy) -> Result<usize> {
+        let database = self.map.target_of(source).map(usize::from);
+        let Some(database) = database.filter(|database| *database < self.database_count) else {
+            let cause = if self.map.is_given() { ", which --map-db does not name" } else { "" };
+            bail!("unsupported: a write to database {source}{cause}");
+        };
+        if self.used_databases.insert(database) {
+            self.target.failover.retry(|server| databases::raise(server, database + 1))?;
+        }
+        Ok(database)
     }
 
     /// The Unix time in milliseconds. `form` is the name of an option or of a command.
@@ -336,37 +428,35 @@ impl Replay {
 
     /// Moves tracked deadlines with their keys. A source propagates only commands that took effect.
     fn track_deadlines(&mut self, name: &[u8], arguments: &[&[u8]]) -> Result<()> {
-        let (current_db, deadlines) = (self.database, &mut self.deadlines);
-        let number =
-            |word| checked_database(parse_i64(word).context("a database is not a number")?);
+        let current_db = self.database;
+        let number = |word| possible_database(word).map(usize::from).context("no such database");
         match (name, arguments) {
             (b"del" | b"unlink" | b"getdel", keys) => {
-                keys.iter().for_each(|key| deadlines.databases[current_db].forget(key));
+                keys.iter().for_each(|key| self.deadlines.database(current_db).forget(key));
             }
             (b"hdel" | b"srem", [key, fields @ ..]) => {
-                deadlines.databases[current_db].forget_fields(key, fields)
+                self.deadlines.database(current_db).forget_fields(key, fields)
             }
             (b"smove", [from, to, member]) => {
-                deadlines.databases[current_db].move_member(from, to, member)
+                self.deadlines.database(current_db).move_member(from, to, member)
             }
             (b"rename" | b"renamenx", [from, to]) if from != to => {
-                deadlines.copy((current_db, from), (current_db, to));
-                deadlines.databases[current_db].forget(from);
+                self.deadlines.copy((current_db, from), (current_db, to));
+                self.deadlines.database(current_db).forget(from);
             }
             (b"move", [key, target_db, ..]) => {
-                deadlines.copy((current_db, key), (number(target_db)?, key));
-                deadlines.databases[current_db].forget(key);
+                let target_db = number(target_db)?;
+                self.deadlines.copy((current_db, key), (target_db, key));
+                self.deadlines.database(current_db).forget(key);
             }
             (b"copy", [from, to, options @ ..]) => {
                 let target_db = options.windows(2).rfind(|pair| is_any(pair[0], &["DB"]));
-                deadlines.copy(
-                    (current_db, from),
-                    (target_db.map_or(Ok(current_db), |pair| number(pair[1]))?, to),
-                );
+                let target_db = target_db.map_or(Ok(current_db), |pair| number(pair[1]))?;
+                self.deadlines.copy((current_db, from), (target_db, to));
             }
-            (b"swapdb", [one, other]) => deadlines.databases.swap(number(one)?, number(other)?),
-            (b"flushdb", _) => deadlines.databases[current_db] = Default::default(),
-            (b"flushall", _) => deadlines.databases = Default::default(),
+            (b"swapdb", [one, other]) => self.deadlines.swap(number(one)?, number(other)?),
+            (b"flushdb", _) => _ = self.deadlines.databases.remove(&current_db),
+            (b"flushall", _) => self.deadlines.databases.clear(),
             _ => {}
         }
         Ok(())
@@ -505,9 +595,4 @@ fn position(args: &[&[u8]], names: &[&str]) -> Option<usize> {
 
 fn is_any(word: &[u8], names: &[&str]) -> bool {
     names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
-}
-
-fn checked_database(number: impl TryInto<usize> + std::fmt::Display + Copy) -> Result<usize> {
-    let database = number.try_into().ok().filter(|database| *database < DATABASE_COUNT);
-    database.with_context(|| format!("unsupported: a key of database {number}"))
 }

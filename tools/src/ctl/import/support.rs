@@ -8,7 +8,7 @@ use std::io::Write;
 use anyhow::Result;
 use engine::args::OwnedArgs;
 use engine::keyspace::Shard;
-use engine::limits::DATABASE_COUNT;
+use engine::limits::DATABASES_MAX;
 use engine::rdb;
 use engine::rdb::input::Input;
 use engine::rdb::pieces::PieceLimit;
@@ -18,13 +18,18 @@ use engine::settings::Settings;
 use engine::system::Section;
 use storage::archive::random_hasher;
 
+use super::libraries::Libraries;
 use super::replay::sequence::Command;
 use super::source::{Entry, Source, skip_checked_value};
-use crate::ctl::client::Server;
+use crate::ctl::client::{Server, command};
+use crate::ctl::databases::DatabaseMap;
 use crate::ctl::indexes;
 use crate::ctl::plan::folder::setting;
+use crate::ctl::status::Info;
 
-pub(crate) const NO_DATABASE: &str = "there is no such database";
+const NO_DATABASE: &str = "there is no such database";
+const UNMAPPED: &str = "--map-db does not name its database";
+const NO_INDEXES: &str = "indexes and dictionaries can move only with --map-db 0=0";
 const FOREIGN_INDEXES: &str =
     "the search indexes of Redis or Valkey (`migrate` copies them; or repeat FT.CREATE afterwards)";
 const MODULE_VALUE: &str = "a vector set, or another unknown module type or version";
@@ -33,21 +38,31 @@ pub(crate) struct Support {
     /// Has the target's cluster version, and the dictionaries that fit.
     pub shard: Shard,
     pub pieces: PieceLimit,
+    /// The databases that the target has, or can be given.
+    database_count: usize,
+    pub map: DatabaseMap,
+    /// With a map: the libraries of a file.
+    pub libraries: Libraries,
     left_out: BTreeSet<Vec<u8>>,
 }
 
 impl Support {
     /// Without a server, the target takes values of any size.
-    pub(crate) fn of(server: Option<&Server>) -> Result<Support> {
+    pub(crate) fn of(server: Option<&Server>, map: &DatabaseMap) -> Result<Support> {
         let shard = Shard::new(0, random_hasher());
-        let mut pieces = PieceLimit::NONE;
+        let (mut pieces, mut database_count) = (PieceLimit::NONE, DATABASES_MAX);
+        map.check(None)?;
         if let Some(server) = server {
             // The user may lack the right to ask.
             let string_bytes_max =
                 setting(server, "proto-max-bulk-len").and_then(|it| it.parse().ok());
             pieces = PieceLimit::of(string_bytes_max);
+            let info = Info::parse(&command(server, &["INFO"])?);
+            map.check(Some(&info))?;
+            database_count = info.possible_database_count();
         }
-        Ok(Support { shard, pieces, left_out: BTreeSet::new() })
+        let (map, (libraries, left_out)) = (map.clone(), Default::default());
+        Ok(Support { shard, pieces, database_count, map, libraries, left_out })
     }
 
     /// Keeps a record's dictionaries for [`Support::commands`]. Describes those that do not fit.
@@ -81,6 +96,9 @@ impl Support {
         &mut self,
         words: impl Iterator<Item = &'w [u8]>,
     ) -> Result<(), String> {
+        if !self.map.keeps_indexes() {
+            return Err(NO_INDEXES.into());
+        }
         let args = OwnedArgs::from_words(words);
         let name = String::from_utf8_lossy(args.as_args().at(0)).to_lowercase();
         let edits = definition_edits(&self.shard, 0, &name, args.as_args());
@@ -109,13 +127,21 @@ impl Support {
         let (name, cause) = match &entry.record {
             Record::ModuleKey(name) => (name, MODULE_VALUE.into()),
             Record::ForeignKey { name, description } => (name, description.to_string()),
-            Record::Key { name, .. } if entry.database >= DATABASE_COUNT as u64 => {
-                (name, NO_DATABASE.into())
+            Record::Key { name, .. } => {
+                (name, self.database_refusal(entry.database).or_else(|| self.size_refusal(entry))?)
             }
-            Record::Key { name, .. } => (name, self.size_refusal(entry)?),
             _ => return None,
         };
         Some(describe_key(entry.database, name, &cause))
+    }
+
+    /// The reason why the keys of a source's database have no place at the target.
+    pub(crate) fn database_refusal(&self, database: u64) -> Option<String> {
+        match self.map.target_of(database) {
+            Some(db) if usize::from(db) < self.database_count => None,
+            _ if self.map.is_given() => Some(UNMAPPED.into()),
+            _ => Some(NO_DATABASE.into()),
+        }
     }
 
     /// The reason why a key is too large for the target.
@@ -145,7 +171,9 @@ impl Support {
     /// Whether the command edits a dictionary that is left out, or the target has none.
     pub(crate) fn lacks_dictionary(&self, Command { args, .. }: &Command<'_>) -> bool {
         (args.is(0, "ft.dictadd") || args.is(0, "ft.dictdel"))
-            && args.get(1).is_some_and(|name| self.left_out.contains(name))
+            && args
+                .get(1)
+                .is_some_and(|name| self.left_out.contains(name) || !self.map.keeps_indexes())
     }
 
     /// Describes a command that cannot be replayed at the target.
@@ -154,6 +182,15 @@ impl Support {
             Ok(spec) => spec,
             Err(error) => return Some(error.to_string()),
         };
+        let name = || spec.name.to_uppercase();
+        if spec.group == "search" && !self.map.keeps_indexes() {
+            return Some(format!("the command {} ({NO_INDEXES})", name()));
+        }
+        for database in command.databases(spec) {
+            if let Some(cause) = self.database_refusal(database) {
+                return Some(format!("the command {} in database {database} ({cause})", name()));
+            }
+        }
         if spec.name == "restore" {
             let cause = self.payload_refusal(command.args.at(3))?;
             return Some(describe_key(command.database as u64, command.args.at(1), &cause));
@@ -166,7 +203,7 @@ impl Support {
             true => "the target cannot have its dictionary".into(),
             false => return None,
         };
-        Some(format!("the command {} ({cause})", spec.name.to_uppercase()))
+        Some(format!("the command {} ({cause})", name()))
     }
 }
 

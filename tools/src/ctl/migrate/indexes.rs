@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 
 use super::definition::{CommandArgs, create_command, flatten};
-use super::survey::{has_run, is_unknown_command};
+use super::survey::has_run;
 use crate::ctl::client::{Link, Server, Value, unless_transient};
 use crate::ctl::import::support::Support;
 use crate::ctl::indexes::create;
@@ -66,6 +66,16 @@ impl Indexes {
             target.define(args.iter().map(Vec::as_slice)).err().map(|why| describe(args, &why))
         };
         self.commands().filter_map(refusal).chain(self.hidden.clone()).collect()
+    }
+
+    /// Describes the indexes whose names are taken at a target that is in use.
+    pub(super) fn clashes(&self, target: &Server) -> Result<Vec<String>> {
+        if self.is_empty() {
+            return Ok(Vec::new());
+        }
+        let taken = flatten(&Link::open(target)?.ask(&["FT._LIST"])?);
+        let clashing = taken.iter().filter_map(|name| self.schemas.get(name));
+        Ok(clashing.map(|args| describe(args, "the target has an index of that name")).collect())
     }
 
     /// Updates a target that was given `before`. Describes what it lacks.
@@ -140,7 +150,7 @@ impl Indexes {
     fn list(&mut self, source: &mut Link, args: &[&[u8]]) -> Result<Option<Value>> {
         source.send(args)?;
         match source.read()? {
-            reply if is_unknown_command(&reply) => {}
+            reply if reply.is_unknown_command() => {}
             Value::Error(why) => {
                 self.hidden.push(format!("what {} lists ({why})", args[0].escape_ascii()))
             }

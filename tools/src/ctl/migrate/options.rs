@@ -9,12 +9,15 @@ use base::machine::tls::TlsSettings;
 use runtime::tls::client::Connector;
 
 use crate::ctl::client::Server;
+use crate::ctl::databases::DatabaseMap;
 use crate::ctl::import::stores::Stores;
 
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]
     pub source: SourceFlags,
+    #[command(flatten)]
+    pub map: DatabaseMap,
     /// Cut over as soon as the target has caught up
     #[arg(long)]
     pub cut_over: bool,
@@ -24,14 +27,14 @@ pub struct Options {
     /// Do not pause the source's writes at the cut-over; stop its clients yourself first
     #[arg(long)]
     pub no_pause: bool,
-    /// Delete all keys and libraries of the target first
+    /// Delete all keys and libraries of the target first; with --map-db, only the mapped databases
     #[arg(long)]
     pub flush_target: bool,
     /// Confirms --flush-target where the target's keys are not those of an unfinished migration
     #[arg(long, requires = "flush_target")]
     pub yes_delete_live_data: bool,
-    /// Leave out keys that are too large, and indexes, aliases, dictionaries and compaction rules
-    /// that cannot be copied
+    /// Leave out keys that are too large, and indexes, aliases, dictionaries, compaction rules,
+    /// users and libraries that cannot be copied
     #[arg(long)]
     pub skip_unsupported: bool,
     /// The source's name for PSYNC; or HOST:PORT=NAME, once for each node

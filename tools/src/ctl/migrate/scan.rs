@@ -159,7 +159,7 @@ impl Feed for Scan {
         names.extend(pass.streams.iter().cloned());
         names.chunks(STEP_KEYS).try_for_each(|names| pass.transfer(names, replay))?;
         for source in pass.libraries()? {
-            replay.run(0, &[b"FUNCTION", b"LOAD", &source])?;
+            replay.load_library(&source)?;
         }
         Ok(())
     }
@@ -263,7 +263,7 @@ impl Pass {
             let (payload, time_ms) = (self.link.read()?.checked()?, self.link.read()?.number()?);
             self.streams.remove(name);
             let (Value::Text(payload), -1..) = (payload, time_ms) else {
-                replay.run(*database, &[b"DEL", key])?;
+                replay.delete(*database, key)?;
                 continue;
             };
             if rdb::unseal(&payload).is_some_and(|(encoding, _)| encoding.is_stream()) {

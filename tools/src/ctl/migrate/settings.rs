@@ -6,7 +6,7 @@ use base::config::{Config, settings};
 use crate::ctl::client::{Link, Server};
 
 /// Copied after the cut-over, since eviction or events would disturb the copying.
-const COPIED: [&str; 12] = [
+const COPIED: [&str; 13] = [
     "notify-keyspace-events",
     "maxmemory-policy",
     "maxmemory-samples",
@@ -19,6 +19,7 @@ const COPIED: [&str; 12] = [
     "busy-reply-threshold",
     "tracking-table-max-keys",
     "search-default-dialect",
+    "databases",
 ];
 
 /// These depend on the target's machine, or decide about access.
@@ -49,7 +50,9 @@ pub(super) fn compare(
         let Some((source, target)) = get(source, name)?.zip(get(target, name)?) else { continue };
         is_readable = true;
         let normal = normalize(name, &source);
-        if normal.as_ref() != Some(&target) {
+        let count = |text: &str| text.parse::<usize>().ok();
+        let suffices = name == settings::DATABASES && count(&source) <= count(&target);
+        if normal.as_ref() != Some(&target) && !suffices {
             let is_default = settings::find(name).is_some_and(|it| it.default_text() == target);
             let is_copied = is_empty && is_default && normal.is_some() && COPIED.contains(&name);
             differences.push(Difference { name, source, target, is_copied });

@@ -1,13 +1,12 @@
 //! Lists a source's unsupported keys by SCAN, where no snapshot would show them. It only reads.
 
 use anyhow::{Result, ensure};
-use engine::limits::DATABASE_COUNT;
 use engine::types::TYPES;
 
 use super::options::Options;
 use super::scan::first_cursors;
 use crate::ctl::client::{Link, Refusal, Value, encode};
-use crate::ctl::import::support::{NO_DATABASE, Support, describe_key};
+use crate::ctl::import::support::{Support, describe_key};
 use crate::ctl::rules;
 use crate::ctl::status::Info;
 
@@ -20,8 +19,8 @@ const STEP_KEYS: &str = "256";
 pub(crate) fn require_supported(refused_count: u64) -> Result<()> {
     ensure!(
         refused_count == 0,
-        "{refused_count} unsupported: delete or convert them at the source. --skip-unsupported \
-         leaves out keys that are only too large"
+        "{refused_count} unsupported: delete or convert them at the source, or map their \
+         databases. --skip-unsupported leaves out keys that are only too large"
     );
     Ok(())
 }
@@ -54,12 +53,7 @@ pub(crate) fn beyond_dump(mut link: Link) -> Result<Vec<String>> {
 /// Whether the source knows a command that needs arguments. COMMAND may be forbidden.
 pub(crate) fn has_command(link: &mut Link, name: &str) -> Result<bool> {
     link.send(&[name])?;
-    Ok(!is_unknown_command(&link.read()?))
-}
-
-/// Redis has no error code for this.
-pub(crate) fn is_unknown_command(reply: &Value) -> bool {
-    matches!(reply, Value::Error(Refusal(why)) if why.contains("unknown command"))
+    Ok(!link.read()?.is_unknown_command())
 }
 
 /// Whether the source has counted a command that begins with one of `prefixes`.
@@ -155,7 +149,9 @@ impl Survey<'_> {
         for (key, is_large) in keys.into_iter().zip(are_large) {
             let name = self.link.read()?.text()?;
             let cause = match TYPES.iter().find(|kind| kind.name == name) {
-                _ if database >= DATABASE_COUNT => Some(NO_DATABASE.into()),
+                _ if let Some(cause) = self.support.database_refusal(database as u64) => {
+                    Some(cause)
+                }
                 Some(_) => None,
                 None if self.dumped.contains(&&*name) => {
                     doubtful.push(key);

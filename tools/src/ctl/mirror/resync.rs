@@ -15,6 +15,7 @@ use super::shadow::{Shadow, value_of};
 use super::target::Target;
 use crate::ctl::access::{SCAN_PROBE, require_visible};
 use crate::ctl::client::{Value, encode};
+use crate::ctl::status::Info;
 
 /// The keys of one round trip, and their size, which the target buffers.
 const BATCH_KEYS_MAX: usize = 2000;
@@ -23,7 +24,9 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Returns the number of keys that differed, except those that may just have expired.
 pub(super) fn run(shadow: &mut Shadow, target: &mut Target) -> Result<u64> {
     let mut count = 0;
-    for db in 0..target.support.database_count {
+    let keyspace = Info::parse(&target.link.ask(&["INFO", "keyspace"])?.text()?);
+    // Database 0 also shows whether the user may see all keys.
+    for db in [0].into_iter().chain(keyspace.databases().filter(|db| *db != 0)) {
         count += delete_extra(shadow, target, db)?;
     }
     shadow.write_libraries(target);

@@ -3,7 +3,7 @@
 //! Invariant: once the queued commands have run, the target equals this copy, except for the dirty
 //! keys and for whatever has expired by the target's clock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use archive::catalogue::Cut;
@@ -12,7 +12,6 @@ use archive::standby::role;
 use engine::effect::decode::{Change, Decoder, Effect};
 use engine::hash::Hasher64;
 use engine::keyspace::{Entry, Shard, Shards, Space, ValueRef};
-use engine::limits::DATABASE_COUNT;
 use engine::replay::apply::apply_effects;
 use engine::settings::Settings;
 use engine::system::library::Library;
@@ -31,7 +30,7 @@ pub(super) struct Shadow {
     shards: Shards,
     settings: Settings,
     /// By database: the keys that must be rewritten or deleted.
-    dirty: [BTreeSet<Vec<u8>>; DATABASE_COUNT],
+    dirty: BTreeMap<u16, BTreeSet<Vec<u8>>>,
     are_libraries_dirty: bool,
     pub has_unchecked_indexes: bool,
     /// A random list element, which clients cannot have stored.
@@ -86,12 +85,12 @@ impl Shadow {
                 }
                 Change::System(_) if db == Section::Settings as u16 && key == role::RECORD => {}
                 Change::System(_) | Change::Cut { .. } => continue,
-                // `apply_effects` rejects it.
-                _ if usize::from(db) >= DATABASE_COUNT => {}
-                Change::FlushDatabase => self.mark_databases(shard, &[db.into()]),
-                Change::SwapDatabases { other } => self.mark_databases(shard, &[db.into(), other]),
+                Change::FlushDatabase => self.mark_databases(shard, &[db]),
+                Change::SwapDatabases { other } => {
+                    self.mark_databases(shard, &[db, other.try_into()?])
+                }
                 Change::ListRemove { .. } if removals >= LIST_REMOVALS_PER_ENTRY_MAX => {
-                    self.dirty[usize::from(db)].insert(key.into());
+                    self.dirty.entry(db).or_default().insert(key.into());
                 }
                 _ => self.forward(effect, target),
             }
@@ -101,7 +100,7 @@ impl Shadow {
         if let Some(shard) = self.shards.get_mut(shard) {
             while shard.unfreed() > 0 && shard.free_slice(DIRTY_KEYS_MAX) > 0 {}
         }
-        if self.dirty.iter().map(BTreeSet::len).sum::<usize>() > DIRTY_KEYS_MAX {
+        if self.dirty.values().map(BTreeSet::len).sum::<usize>() > DIRTY_KEYS_MAX {
             self.write_dirty(target)?;
         }
         Ok(())
@@ -121,7 +120,7 @@ impl Shadow {
     }
 
     pub(crate) fn write_dirty(&mut self, target: &mut Target) -> Result<()> {
-        for (keys, db) in std::mem::take(&mut self.dirty).into_iter().zip(0..) {
+        for (db, keys) in std::mem::take(&mut self.dirty) {
             for key in keys {
                 target.write(db, &key, self.database(db).peek_even_expired(&key))?;
             }
@@ -143,19 +142,16 @@ impl Shadow {
     }
 
     /// A flush or swap concerns one shard, so the target's own commands would do too much.
-    fn mark_databases(&mut self, shard: usize, databases: &[u64]) {
+    fn mark_databases(&mut self, shard: usize, databases: &[u16]) {
         let Some(shard) = self.shards.get(shard) else { return };
-        let is_affected = |db: u16| databases.contains(&db.into());
-        if (0..DATABASE_COUNT as u16).any(|db| is_affected(db) && !shard.database(db).is_empty()) {
-            for (dirty, _) in self.dirty.iter_mut().zip(0..).filter(|it| is_affected(it.1)) {
-                let entries = shard.entries().filter(|it| is_affected(it.0));
-                dirty.extend(entries.map(|(_, entry)| entry.key().to_vec()));
-            }
+        for db in databases {
+            let entries = databases.iter().flat_map(|db| shard.database(*db).entries());
+            self.dirty.entry(*db).or_default().extend(entries.map(|entry| entry.key().to_vec()));
         }
     }
 
     fn forward(&mut self, Effect { db, key, change }: Effect<'_>, target: &mut Target) {
-        let dirty = &mut self.dirty[usize::from(db)];
+        let dirty = self.dirty.entry(db).or_default();
         let mut space = Space::new(&mut self.shards, &self.settings, db, 0);
         let (before, placeholder) = (space.peek_even_expired(key), self.placeholder.as_bytes());
         if dirty.contains(key)

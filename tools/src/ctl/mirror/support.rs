@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use engine::keyspace::{Entry, ValueRef};
-use engine::limits::DATABASE_COUNT;
+use engine::limits::DATABASES_MAX;
 use engine::rdb::Format;
 use engine::types::{TYPES, ValueType, bloom};
 
@@ -16,7 +16,7 @@ use crate::ctl::status::Info;
 pub(super) struct Support {
     pub format: Format,
     pub has_field_ttls: bool,
-    pub database_count: u16,
+    database_count: usize,
     pub arg_bytes_max: usize,
     pub query_bytes_max: usize,
     /// The flag `--skip-unsupported`.
@@ -59,13 +59,7 @@ impl Support {
             false => Format::Redis70,
         };
         // A SELECT that fails in a transaction would send later commands to the wrong database.
-        let mut database_count = DATABASE_COUNT as u16;
-        while let Err(error) = link.ask(&["SELECT", &(database_count - 1).to_string()]) {
-            if database_count == 1 || !error.to_string().contains("out of range") {
-                return Err(error);
-            }
-            database_count -= 1;
-        }
+        let database_count = count_databases(link)?;
         Ok(Support {
             format,
             has_field_ttls,
@@ -84,14 +78,14 @@ impl Support {
 
     /// Whether the mirror may write to this name.
     pub(super) fn may_write(&self, db: u16, key: &[u8]) -> bool {
-        db < self.database_count && (db, key) != (0, MARKER.as_bytes())
+        usize::from(db) < self.database_count && (db, key) != (0, MARKER.as_bytes())
     }
 
     /// Whether the key is copied. Fails if data would be lost without `--skip-unsupported`.
     pub(crate) fn should_copy(&mut self, db: u16, entry: &Entry) -> Result<bool> {
         let is_covered = self.may_write(db, entry.key());
         let (feature, is_copied) = match value_of(entry) {
-            _ if db >= self.database_count => ("more databases", false),
+            _ if usize::from(db) >= self.database_count => ("more databases", false),
             ValueRef::Extension(it) if !self.has_type(it.kind()) => (feature_of(it.kind()), false),
             value if self.format.keeps_deadlines_of(value) => return Ok(is_covered),
             ValueRef::ExpiringSet(_) => ("set member TTLs", is_covered),
@@ -106,6 +100,20 @@ impl Support {
         }
         Ok(is_copied)
     }
+}
+
+/// Searches by SELECT, since the mirror's user need not have CONFIG.
+fn count_databases(link: &mut Link) -> Result<usize> {
+    let (mut present, mut absent) = (0, DATABASES_MAX);
+    while present + 1 < absent {
+        let middle = usize::midpoint(present, absent);
+        match link.ask(&["SELECT", &middle.to_string()]) {
+            Ok(_) => present = middle,
+            Err(error) if error.to_string().contains("out of range") => absent = middle,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(absent)
 }
 
 fn feature_of(kind: &ValueType) -> &'static str {

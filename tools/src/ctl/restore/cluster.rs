@@ -9,6 +9,7 @@ use base::acl::password::Hash;
 use base::acl::record::Record;
 use base::acl::user::sets_passwords;
 use base::config::archive::{EVERY_MS_DEFAULT, EVERY_RECORD, parse_duration};
+use base::config::settings::DATABASES;
 use base::config::shared::{
     ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, RECORD, TIERING, password,
 };
@@ -162,7 +163,9 @@ pub(crate) fn restore_system(
         settings.has_tiering() || records.get(Section::Settings, TIERING_RECORD).is_some();
     let [_, running] = link.ask(&["CONFIG", "GET", TIERING])?.pair()?;
     let lacks_tiering = had_tiering && running.text()? == "no";
-    let others = settings.config_set_values().filter(|(name, _)| *name != TIERING);
+    let others =
+        settings.config_set_values().filter(|(name, _)| ![DATABASES, TIERING].contains(name));
+    crate::ctl::databases::raise(server, engine::system::databases::count(records))?;
     for (name, value) in lacks_tiering.then_some((TIERING, "yes")).into_iter().chain(others) {
         if KEPT_SETTINGS.contains(&name) || ARCHIVE_CONNECTION.contains(&name) {
             writeln!(out, "setting     {name} stays as the new nodes have it")?;

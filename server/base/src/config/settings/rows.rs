@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::path::PathBuf;
 
-use engine::limits::STRING_BYTES_CEILING;
+use engine::limits::{DATABASES_MIN, STRING_BYTES_CEILING};
 use engine::settings::{IdempotenceBounds, Policy};
 
 use super::Change::{Always, If};
@@ -11,11 +11,12 @@ use super::Set::{Bytes, Text};
 use super::cluster_rows::{CLUSTERS, DISCOVERY};
 use super::tls_rows::TLS;
 use super::values::{
-    addresses, classes, grants_channels, memory, number, percentiles, put, segment_bytes, switch,
-    word, yes_no,
+    addresses, classes, database_count, grants_channels, memory, number, percentiles, put,
+    segment_bytes, switch, word, yes_no,
 };
 use super::{Config, Durability, SetError, Setting};
 use crate::config::cpu_list::{format_cpu_list, parse_cpu_list};
+use crate::config::disabled_commands::DisabledCommands;
 use crate::config::output_limits::ClientMemory;
 use crate::config::unix_socket::parse_mode;
 use crate::limits::{CORES_MAX, KEEPALIVE_S_MAX, LOG_WRITES_IN_FLIGHT_MAX};
@@ -98,9 +99,20 @@ static SERVER: &[Setting] = &[
             Ok(())
         }),
     ),
-    Setting::read_only("databases", "Number of databases", |_| {
-        engine::limits::DATABASE_COUNT.to_string()
-    }),
+    Setting::new(
+        "databases",
+        "COUNT",
+        "Number of databases, up to 65536. It can only be raised",
+        |c| c.databases.to_string(),
+        Text(|c, v| put(&mut c.databases, database_count(v).map(|count| count.max(DATABASES_MIN)))),
+    )
+    .changes(If(|c, v| match database_count(v)? < c.database_count {
+        true => {
+            Err(format!("there are {} databases, and that cannot be lowered", c.database_count))
+        }
+        false => Ok(()),
+    }))
+    .cluster_wide(),
 ];
 
 static CLIENTS: &[Setting] = &[
@@ -130,6 +142,17 @@ static CLIENTS: &[Setting] = &[
         |c| c.enable_debug.name().into(),
         Text(|c, v| put(&mut c.enable_debug, word(v))),
     ),
+    Setting::new(
+        "disabled-commands",
+        "COMMAND…",
+        "Commands that are unknown to all users",
+        |c| c.disabled_commands.describe(),
+        Text(|c, v| {
+            let mut commands = DisabledCommands::default();
+            commands.add(v).map(|()| c.disabled_commands = commands)
+        }),
+    )
+    .cluster_wide(),
     Setting::new(
         "maxclients",
         "COUNT",
@@ -203,8 +226,42 @@ static CLIENTS: &[Setting] = &[
         "search-default-dialect",
         "NUMBER",
         "Dialect of a search query without `DIALECT`",
-        |c| c.discovery.search_default_dialect.to_string(),
-        Text(|c, v| put(&mut c.discovery.search_default_dialect, number(v, 1, 4))),
+        |c| c.search.dialect.to_string(),
+        Text(|c, v| put(&mut c.search.dialect, number(v, 1, 4))),
+    )
+    .changes_everywhere(),
+    Setting::new(
+        "search-timeout",
+        "MS",
+        "Time limit of a search query without `TIMEOUT`; 0: none",
+        |c| c.search.timeout_ms.to_string(),
+        Text(|c, v| {
+            let ms = number(v, 0, i64::MAX).map(|ms: u64| ms.try_into().unwrap_or(u32::MAX));
+            put(&mut c.search.timeout_ms, ms)
+        }),
+    )
+    .changes_everywhere(),
+    Setting::new(
+        "search-max-search-results",
+        "COUNT",
+        "Highest offset and count of `LIMIT` in a search, at most the default; -1: the default",
+        |c| c.search.results_max.to_string(),
+        Text(|c, v| {
+            let most = engine::search::Defaults::default().results_max;
+            let count = number(v, -1, i64::MAX).map(|count: i64| count.try_into().unwrap_or(most));
+            put(&mut c.search.results_max, count.map(|count| count.min(most)))
+        }),
+    )
+    .changes_everywhere(),
+    Setting::new(
+        "search-cursor-max-idle",
+        "MS",
+        "Longest idle time of a search cursor",
+        |c| c.search.cursor_idle_ms_max.to_string(),
+        Text(|c, v| {
+            let ms = number(v, 1, i64::MAX).map(|ms: u64| ms.try_into().unwrap_or(u32::MAX));
+            put(&mut c.search.cursor_idle_ms_max, ms)
+        }),
     )
     .changes_everywhere(),
 ];

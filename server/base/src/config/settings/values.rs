@@ -26,6 +26,10 @@ pub(super) fn number<T: TryFrom<i64>>(value: &str, min: i64, max: i64) -> Result
     T::try_from(parsed).map_err(|_| "argument couldn't be parsed into an integer".into())
 }
 
+pub(super) fn database_count(value: &str) -> Result<usize, SetError> {
+    number(value, 1, engine::limits::DATABASES_MAX as i64)
+}
+
 /// A size with a unit, as Redis takes it.
 pub(super) fn memory<T: TryFrom<u64>>(value: &str, min: u64, max: u64) -> Result<T, SetError> {
     let bytes = parse_memory(value).ok_or("argument must be a memory value")?;

@@ -101,7 +101,7 @@ impl Replication {
         if context.system.role.standby().is_some() && context.system.role.is_loading {
             return Some("this standby is loading its data; see INFO standby");
         }
-        let incomplete = context.bars_logins.then_some(RefusalKind::Incomplete.text());
+        let incomplete = context.is_incomplete().then_some(RefusalKind::Incomplete.text());
         match self.leadership.serving() {
             Serving::AsReplica(_) if self.awaits_raise() => Some(NOT_RAISED),
             // With per-shard leaders, other shards are served even while shard 0 has no leader.

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::limits::GOSSIP_NS;
 use engine::keyspace::Shard;
-use engine::limits::DATABASE_COUNT;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
@@ -281,7 +280,7 @@ fn sample_shard_stats(
     last_sample: &mut (u64, u64),
     now_ns: u64,
 ) {
-    report.keys = (0..DATABASE_COUNT as u16).map(|db| data.database(db).len() as u64).sum();
+    report.keys = data.key_count();
     report.bytes = data.memory_bytes().saturating_sub(data.garbage_bytes()) as u64;
     let count = data.stats.hits + data.stats.misses + data.stats.changes;
     let elapsed_ms = now_ns.saturating_sub(last_sample.1) / 1_000_000;

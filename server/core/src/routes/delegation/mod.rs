@@ -85,7 +85,7 @@ fn can_run_without_client(
 ) -> bool {
     match &connection.transaction {
         // A delegation carries the user's rights, but not the bar of an incomplete database.
-        _ if crate::admin::loading::is_kept_out(connection) => false,
+        _ if crate::admin::bars::is_kept_out(connection) => false,
         None if spec.is_script() => {
             core.scripts.mark_used(spec, args).is_some_and(|it| it.allows_delegation())
         }

@@ -342,12 +342,16 @@ impl<'a> JobSlice<'a> {
         flags: Flags,
     ) -> Result<&'static CommandSpec, &'static str> {
         const WRONG_COUNT: &str = "ERR Wrong number of args calling Redis command from script";
+        const UNKNOWN: &str = "ERR Unknown Redis command called from script";
         let context = &mut self.core.context;
         let spec = find_command(args).map_err(|_| match table::find(args.at(0)) {
             Some(_) if args.len() == 1 => WRONG_COUNT,
             Some(parent) if parent.has(NOSCRIPT) => NOT_IN_SCRIPTS,
-            _ => "ERR Unknown Redis command called from script",
+            _ => UNKNOWN,
         })?;
+        if context.config.disabled_commands.has(spec) {
+            return Err(UNKNOWN);
+        }
         let may_debug = || {
             context.config.scripts_may_debug
                 && spec.has(PROTECTED)

@@ -155,8 +155,8 @@ fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
     let args = command.as_args();
     let kind = command_of(find_command(args).ok().filter(|spec| spec.arity_fits(args.len()))?)?;
     // A label query has its database in place of an index id.
-    let db = if kind == search::request::Command::Labels { u16::from(*index.first()?) } else { 0 };
-    let db = Some(db).filter(|db| usize::from(*db) < engine::limits::DATABASE_COUNT)?;
+    let has_db = kind == search::request::Command::Labels;
+    let db = if has_db { u16::from_le_bytes(*index.first_chunk()?) } else { 0 };
     let request = context.settings.search_request(kind, db, args).ok()?;
 
     (request.parser_id().to_le_bytes() == index).then(|| Query {

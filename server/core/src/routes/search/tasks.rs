@@ -139,7 +139,7 @@ impl Task {
             return Ok(());
         };
         if context.system.is_loading(shard) {
-            return Err(crate::admin::loading::LOADING_ERROR.into());
+            return Err(crate::admin::bars::LOADING_ERROR.into());
         }
         let bytes_before = self.scan.memory_bytes();
         // The lock is never contended. It lets the core move between threads.

@@ -179,7 +179,7 @@ fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -
     let digits = letters.rsplit(|byte| !byte.is_ascii_digit()).next();
     let changes = [
         SessionChange::Rights(Arc::clone(user)),
-        SessionChange::Database(engine::command::parse::database(args.at(1)).ok()?),
+        SessionChange::Database(engine::command::parse::possible_database(args.at(1))?),
         SessionChange::Protocol(if protocol == b"3" { Protocol::Resp3 } else { Protocol::Resp2 }),
         SessionChange::Name(args.at(3).to_vec()),
         SessionChange::LibraryName(args.at(4).to_vec()),

@@ -20,7 +20,7 @@ use base::machine::io::ConnId;
 use self::messages::{Deliveries, Publisher, Subscriber};
 use self::reference::{Frame, Reference, take_frames};
 use super::client::Client;
-use super::plan::Trouble;
+use super::plan::{Plan, Trouble};
 use super::shared_clients::SharedRole;
 use super::talk::redirect_target;
 use super::wires::End;
@@ -86,6 +86,12 @@ struct Expected {
     was_watching: bool,
 }
 
+/// The setting `databases`. Sessions use a database above 15 unless the version may forbid that.
+pub(super) fn database_count(plan: &Plan) -> usize {
+    let has_more = plan.features.has(Feature::Sessions) && !plan.upgrades && !plan.is_old;
+    if has_more { 1000 } else { engine::limits::DATABASES_MIN }
+}
+
 impl Role {
     pub(crate) fn on_disconnect(&mut self) {
         match self {
@@ -105,7 +111,7 @@ impl World {
         if !self.plan.features.has(Feature::Sessions) {
             return Ok(());
         }
-        self.sessions.reference = Some(Reference::start()?);
+        self.sessions.reference = Some(Reference::start(database_count(&self.plan))?);
         let session = |_| Role::Session { connections: 0, current: None };
         let mut roles = Vec::from_iter((0..SESSION_CLIENTS).map(session));
         // With spread leaders, a subscriber learns of a loss only afterwards.

@@ -30,8 +30,8 @@ pub(super) struct Frame {
 }
 
 impl Reference {
-    pub(super) fn start() -> Result<Reference, String> {
-        let mut config = Config { cores: 1, shards: Some(1), ..Config::default() };
+    pub(super) fn start(databases: usize) -> Result<Reference, String> {
+        let mut config = Config { databases, cores: 1, shards: Some(1), ..Config::default() };
         config.log_segment_bytes = 64 << 20;
         config.checkpoint_log_bytes = 1 << 40;
         // Otherwise a lone server refuses READONLY.

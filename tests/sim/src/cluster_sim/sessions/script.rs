@@ -12,7 +12,7 @@ pub(super) const SETUP: [&str; 2] = [
 
 /// Reads all data that the connection can have written.
 pub(super) const AUDIT: &str = "RESET; MGET @a @b @c; LRANGE @list 0 -1; \
-    SELECT 1; MGET @a @b @c; LRANGE @list 0 -1; SELECT 2; MGET @a @b @c; LRANGE @list 0 -1";
+    SELECT 1; MGET @a @b @c; LRANGE @list 0 -1; SELECT 300; MGET @a @b @c; LRANGE @list 0 -1";
 
 const WRITES: [&str; 8] = [
     "INCR @a",
@@ -37,8 +37,8 @@ const QUERIES: [&str; 3] = ["ACL WHOAMI", "CLIENT GETNAME", "CLIENT GETREDIR"];
 const CHANGES: [&str; 15] = [
     "SELECT 0",
     "SELECT 1",
-    "SELECT 2",
-    "SELECT 99",
+    "SELECT 300",
+    "SELECT 9999",
     "HELLO 2",
     "HELLO 3",
     "HELLO 3 AUTH @full p SETNAME first",

@@ -8,12 +8,11 @@
 //!
 //! A deadline is an expiry time. The horizon is about `hold_ms` ahead of the target's clock.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
-use engine::limits::DATABASE_COUNT;
 
 use super::target::Target;
 
@@ -37,7 +36,7 @@ end";
 type Name = Box<[u8]>;
 
 pub(super) struct Deadlines {
-    pub databases: [Database; DATABASE_COUNT],
+    pub databases: BTreeMap<usize, Database>,
     /// How far ahead the horizon is.
     hold_ms: i64,
     horizon_ms: i64,
@@ -61,10 +60,21 @@ impl Deadlines {
         local_ms() + self.skew_ms
     }
 
+    pub(super) fn database(&mut self, number: usize) -> &mut Database {
+        self.databases.entry(number).or_default()
+    }
+
+    pub(super) fn swap(&mut self, one: usize, other: usize) {
+        let mut spare = Database::default();
+        for number in [one, other, one].into_iter().filter(|_| one != other) {
+            std::mem::swap(self.database(number), &mut spare);
+        }
+    }
+
     /// Returns the deadline for the target.
     pub(crate) fn defer_key_expiry(&mut self, database: usize, key: &[u8], at_ms: i64) -> i64 {
         let at_ms = at_ms.max(1);
-        self.databases[database].keys.insert(key.into(), at_ms);
+        self.database(database).keys.insert(key.into(), at_ms);
         if at_ms < self.horizon_ms { at_ms + SHIFT_MS } else { at_ms }
     }
 
@@ -76,16 +86,16 @@ impl Deadlines {
         fields: impl Iterator<Item = &'a [u8]>,
         at_ms: i64,
     ) -> i64 {
-        let held = self.databases[database].fields.entry(key.into()).or_default();
+        let held = self.database(database).fields.entry(key.into()).or_default();
         held.extend(fields.map(Name::from));
         at_ms.clamp(1, SHIFT_MS - 1) + SHIFT_MS
     }
 
     pub(super) fn copy(&mut self, from: (usize, &[u8]), to: (usize, &[u8])) {
-        let Database { keys, fields } = &self.databases[from.0];
+        let Database { keys, fields } = self.database(from.0);
         let (at_ms, names) = (keys.get(from.1).copied(), fields.get(from.1).cloned());
-        self.databases[to.0].keys.extend(at_ms.map(|at_ms| (to.1.into(), at_ms)));
-        self.databases[to.0].fields.extend(names.map(|names| (to.1.into(), names)));
+        self.database(to.0).keys.extend(at_ms.map(|at_ms| (to.1.into(), at_ms)));
+        self.database(to.0).fields.extend(names.map(|names| (to.1.into(), names)));
     }
 
     /// Moves the horizon on, once a tenth of its distance is used up.
@@ -103,7 +113,7 @@ impl Deadlines {
     pub(super) fn check(&self, target: &mut Target) -> Result<()> {
         target.finish()?;
         let passed = self.horizon_ms..=self.now_ms();
-        let mut keys = self.databases.iter().flat_map(|database| &database.keys);
+        let mut keys = self.databases.values().flat_map(|database| &database.keys);
         if !passed.is_empty()
             && let Some((key, _)) = keys.find(|(_, at_ms)| passed.contains(at_ms))
         {
@@ -116,7 +126,7 @@ impl Deadlines {
     pub(super) fn release(&self, target: &mut Target) -> Result<()> {
         self.send_key_deadlines(0..self.horizon_ms, 0, target)?;
         let shift = SHIFT_MS.to_string();
-        for (number, database) in self.databases.iter().enumerate() {
+        for (&number, database) in &self.databases {
             for (key, fields) in &database.fields {
                 let head: [&[u8]; 5] =
                     [b"EVAL", RELEASE_FIELDS.as_bytes(), b"1", key, shift.as_bytes()];
@@ -135,7 +145,7 @@ impl Deadlines {
         shift_ms: i64,
         target: &mut Target,
     ) -> Result<()> {
-        for (number, database) in self.databases.iter().enumerate() {
+        for (&number, database) in &self.databases {
             for (key, at_ms) in database.keys.iter().filter(|(_, at_ms)| due.contains(at_ms)) {
                 let at_ms = (at_ms + shift_ms).to_string();
                 target.send(number, &[b"PEXPIREAT", key, at_ms.as_bytes(), b"XX"])?;

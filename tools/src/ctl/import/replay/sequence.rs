@@ -5,7 +5,6 @@ use anyhow::{Context, Result, bail, ensure};
 use engine::args::{ArgRange, Args, OwnedArgs};
 use engine::command::spec::{CommandSpec, flag};
 use engine::command::table::find_command;
-use engine::limits::DATABASE_COUNT;
 use engine::number::parse_i64;
 use engine::rdb::RdbError;
 use engine::rdb_file::aof;
@@ -108,11 +107,31 @@ fn string_command(args: Args<'_>) -> Option<OwnedArgs> {
     args.is(0, "BITROAROP").then(bitop)
 }
 
+/// The positions of the arguments of MOVE, COPY and SWAPDB that are numbers of databases.
+pub(super) fn database_positions(args: &[&[u8]]) -> Vec<usize> {
+    let is = |at: usize, word: &str| args[at].eq_ignore_ascii_case(word.as_bytes());
+    match args.len() {
+        3.. if is(0, "move") => vec![2],
+        3 if is(0, "swapdb") => vec![1, 2],
+        len @ 5.. if is(0, "copy") => (4..len).filter(|at| is(at - 1, "db")).collect(),
+        _ => Vec::new(),
+    }
+}
+
 impl Command<'_> {
+    /// The source's databases that must have a place at the target. A flush needs none, and neither
+    /// does a command on libraries.
+    pub(crate) fn databases(&self, spec: &CommandSpec) -> Vec<u64> {
+        let args = Vec::from_iter(self.args.iter_from(0));
+        let named = database_positions(&args).into_iter().filter_map(|at| parse_i64(args[at]));
+        let uses_current =
+            !matches!(spec.name, "flushall" | "flushdb" | "swapdb") && spec.group != "scripting";
+        named.map(|it| it as u64).chain(uses_current.then_some(self.database as u64)).collect()
+    }
+
     /// Fails unless Quoring can replay the command. A script might set deadlines unseen.
     pub(crate) fn spec(&self) -> Result<&'static CommandSpec> {
-        let Command { database, args, .. } = *self;
-        ensure!(database < DATABASE_COUNT, "{} in database {database}", describe(args));
+        let args = self.args;
         let found = if args.is(0, "RESTORE-ASKING") {
             engine::command::table::find(b"restore").filter(|spec| spec.arity_fits(args.len()))
         } else {

@@ -36,6 +36,8 @@ pub(super) struct Target {
     pub(super) failover: Failover,
     /// False if the cluster's version or the user's rights lack CLIENT ROLLBACK.
     rolls_back: bool,
+    /// The database of the marker. Connections have it selected between batches.
+    pub(super) home: usize,
     /// `None` after a failure.
     link: Option<Link>,
     run_id: u64,
@@ -53,16 +55,18 @@ pub(super) struct Target {
 struct Batch {
     bytes: Vec<u8>,
     count: usize,
-    database: usize,
+    /// The database that its last SELECT names.
+    database: Option<usize>,
     /// It has an expected error, and was sent again without a rollback.
     is_unguarded: bool,
 }
 
 impl Target {
-    pub(super) fn open(server: &Server) -> Result<Target> {
+    pub(super) fn open(server: &Server, home: usize) -> Result<Target> {
         let mut target = Target {
             failover: Failover::open(server)?.allowing_lossy_restarts(),
             rolls_back: false,
+            home,
             link: None,
             run_id: storage::archive::random_hasher().hash(b"run"),
             open_batch: Batch::default(),
@@ -73,7 +77,7 @@ impl Target {
             keeps_together: false,
         };
         let stamp = target.marker_value(0);
-        let link = retry(&mut target.failover, |mut link| {
+        let link = retry(&mut target.failover, home, |mut link| {
             let before = link.ask(&["SET", MARKER, &stamp, "GET"])?.text();
             target.was_unfinished |= before.is_ok_and(|before| before != stamp);
             target.rolls_back = unless_transient(link.ask(&ROLLBACK_ON))?.is_ok();
@@ -86,7 +90,8 @@ impl Target {
         if self.open_batch.count == 0 {
             // Delete the marker first, since a SWAPDB in the batch would move it. `flush` sets it
             // again.
-            self.open_batch.push(0, &["DEL", MARKER]);
+            self.open_batch.database = Some(self.home);
+            self.open_batch.push(self.home, &["DEL", MARKER]);
         }
         self.open_batch.push(database, args);
         self.flush_if_full()
@@ -106,8 +111,7 @@ impl Target {
     /// Runs a command at the leader, after all that was sent. It may run more than once.
     pub(super) fn query(&mut self, database: usize, args: &[&str]) -> Result<Value> {
         self.finish()?;
-        retry(&mut self.failover, |mut link| {
-            link.ask(&["SELECT", &database.to_string()])?;
+        retry(&mut self.failover, database, |mut link| {
             link.ask(&["MULTI"])?;
             // The key routes the transaction to the leader.
             link.ask(&["EXISTS", MARKER])?;
@@ -133,7 +137,7 @@ impl Target {
         self.await_in_flight()?;
         let mut batch = std::mem::take(&mut self.open_batch);
         self.sent_count += 1;
-        batch.push(0, &["SET", MARKER, &self.marker_value(self.sent_count)]);
+        batch.push(self.home, &["SET", MARKER, &self.marker_value(self.sent_count)]);
         encode(&mut batch.bytes, &["EXEC"]);
         if let Some(rate) = self.megabytes_per_second {
             std::thread::sleep(Duration::from_micros(batch.bytes.len() as u64) / rate.get());
@@ -162,7 +166,7 @@ impl Target {
     fn recover(&mut self, batch: &mut Batch) -> Result<Link> {
         let before = self.marker_value(self.sent_count - 1);
         let after = self.marker_value(self.sent_count);
-        let link = retry(&mut self.failover, |mut link| {
+        let link = retry(&mut self.failover, self.home, |mut link| {
             if self.rolls_back {
                 link.ask(&ROLLBACK_ON)?;
             }
@@ -208,7 +212,7 @@ fn begin_transaction(link: &mut Link) -> Result<()> {
 
 impl Batch {
     fn push(&mut self, database: usize, args: &[impl AsRef<[u8]>]) {
-        if std::mem::replace(&mut self.database, database) != database {
+        if self.database.replace(database) != Some(database) {
             encode(&mut self.bytes, &["SELECT", &database.to_string()]);
             self.count += 1;
         }
@@ -274,6 +278,17 @@ fn parse_rollback(reply: &Value) -> Option<(usize, &str)> {
 }
 
 /// Tries new connections until the work succeeds or fails permanently.
-fn retry<T>(failover: &mut Failover, mut work: impl FnMut(Link) -> Result<T>) -> Result<T> {
-    failover.retry(|server| work(Link::open(server)?)).context("target")
+fn retry<T>(
+    failover: &mut Failover,
+    database: usize,
+    mut work: impl FnMut(Link) -> Result<T>,
+) -> Result<T> {
+    let attempt = |server: &Server| {
+        let mut link = Link::open(server)?;
+        if database != 0 {
+            link.ask(&["SELECT", &database.to_string()])?;
+        }
+        work(link)
+    };
+    failover.retry(attempt).context("target")
 }

@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 
+use base::acl::check::Request;
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::parse;
@@ -139,6 +140,8 @@ impl JobClient<'_> {
         let can_run =
             matches!(spec.run, Run::Engine(_) | Run::Server(Eval | Publish | Select | Time))
                 && !matches!(spec.frees, Some(Frees::Everything))
+                && (context.bars.as_ref())
+                    .is_none_or(|bars| bars.closed_database(Request { spec, args, db }).is_none())
                 && (!user.is_limited() || is_granted(context, user, spec, args, db));
         if can_run { Ok(Ok(())) } else { Err(Halt::restart()) }
     }
@@ -195,7 +198,8 @@ impl JobClient<'_> {
         match spec.run {
             Run::Server(ServerCommand::Time) => write_time(&core.context, reply),
             Run::Server(ServerCommand::Select) => {
-                self.set_db(parse::database(args.at(1)).map_err(|_| Halt::restart())?);
+                let db = parse::database(args.at(1), core.context.settings.databases);
+                self.set_db(db.map_err(|_| Halt::restart())?);
                 reply.ok();
             }
             _ => core.pubsub.publish_in_transaction(spec, args, reply),
