@@ -56,7 +56,7 @@ fn all_types_go_into_a_cluster_and_come_back() {
     {
         run(client, "SELECT 0; HEXPIRE h 9000 FIELDS 1 7");
         let said = transfer(&format!("export --format {format}"), file, server.address());
-        assert!(said.contains("1 hashes lack") != keeps, "{said}");
+        assert!(said.contains("1 hashes or sets lack") != keeps, "{said}");
         transfer("import --replace", file, server.address());
         assert_eq!(run(client, "SELECT 0; HTTL h FIELDS 1 7") != "-1", keeps);
     }
