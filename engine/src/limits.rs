@@ -224,6 +224,23 @@ pub(crate) const ARRAY_STEPS_PER_ELEMENT: usize = 8;
 /// Removing a page of an array takes as long as this many elements of a collection.
 pub(crate) const ARRAY_PART_ELEMENTS: usize = 4;
 
+/// The dimensions, M and EF of a vector set, as in Redis.
+pub(crate) const VECTOR_DIMENSIONS_MAX: usize = 1 << 16;
+pub(crate) const VECTOR_M: std::ops::RangeInclusive<usize> = 4..=4096;
+pub(crate) const VECTOR_EFFORT_MAX: usize = 1_000_000;
+
+/// An RDB value has the matrix of REDUCE, in 64 MiB at most.
+pub(crate) const PROJECTION_ENTRIES_MAX: usize = 1 << 24;
+
+/// The estimated time of a vector set's work that counts as one element of a collection.
+pub(crate) const VECTOR_NS_PER_ELEMENT: usize = 300;
+
+/// The compiled form of a FILTER expression is up to 100 times as large.
+pub(crate) const FILTER_BYTES_MAX: usize = 1 << 20;
+
+/// Arrays that are nested in a field that a FILTER reads. The parser recurses.
+pub(crate) const ATTRIBUTE_DEPTH_MAX: usize = 64;
+
 /// The states of all regular expressions of one ARGREP, with their repetitions expanded: about
 /// 5 MiB, compiled in 20 ms.
 pub(crate) const REGEX_STATES_MAX: usize = 200_000;

@@ -38,6 +38,7 @@ for n = 1, 1500 do
   redis.call('TDIGEST.ADD', 'long:digest', n * n % 1009 / 7)
   redis.call('FT.SUGADD', 'long:suggestions', 'Word' .. n, n / 3, 'PAYLOAD', text)
   redis.call('ARSET', 'long:array', n * n, text, n, n / 8)
+  redis.call('VADD', 'long:vectors', 'VALUES', 2, n % 71, n % 59, n % 700, 'M', 4, 'SETATTR', text)
   redis.call('JSON.SET', 'long:json', '$.m' .. text, n)
   redis.call('JSON.ARRAPPEND', 'long:json', '$.list', n / 7)
   redis.call('JSON.STRAPPEND', 'long:json', '$.text', cjson.encode(text))

@@ -9,6 +9,7 @@ import struct
 from typing import Any
 
 import timeseries
+import vectors
 
 HEADER, LAYER = struct.Struct("<QIII"), struct.Struct("<QQQddIQB")
 
@@ -259,9 +260,9 @@ def string(text: bytes) -> bytes:
 def tagged_element(text: bytes) -> bytes:
     if re.fullmatch(rb"0|-?[1-9]\d*", text) and -(1 << 61) <= int(text) < 1 << 61:
         return b"\1" + struct.pack("<q", int(text))
-    if re.fullmatch(rb"-?\d+\.\d+", text) and repr(float(text)).encode() == text:
-        if (raw := struct.pack("<d", float(text)))[0] % 4 == 0:
-            return b"\2" + raw
+    is_shortest = re.fullmatch(rb"-?\d+\.\d+", text) and repr(float(text)).encode() == text
+    if is_shortest and (raw := struct.pack("<d", float(text)))[0] % 4 == 0:
+        return b"\2" + raw
     return (b"\3" if len(text) <= 7 else b"\0") + string(text)
 
 
@@ -290,5 +291,10 @@ class Array:
         return count(len(self.elements)) + cursor + b"".join(elements)
 
 
-KINDS = [Document, Filter, Suggestions, Cuckoo, CountMin, TopK, TDigest, Series, Array]
+class VectorSet(vectors.VectorSet):
+    def rdb(self) -> bytes:
+        return module_value("vectorset", 0, self.items())
+
+
+KINDS = [Document, Filter, Suggestions, Cuckoo, CountMin, TopK, TDigest, Series, Array, VectorSet]
 TYPES = dict(enumerate(KINDS, 1))

@@ -6,8 +6,8 @@
 //!   with [`set_store`], `deadlines`, [`stream`].
 //! - Built on strings: [`compare`], [`bitmap`], [`bitfield`], [`hyperloglog`], with `overlay` and
 //!   `vector`. Built on sorted sets: [`geo`].
-//! - The extension types: `array`, `json`, [`series`], `bloom`, `sketch` and `suggestions`.
-//!   `search`: the FT commands that hold all shards. `modules`: MODULE LIST.
+//! - The extension types: `array`, `json`, [`series`], `bloom`, `sketch`, `suggestions` and
+//!   `vector_set`. `search`: the FT commands that hold all shards. `modules`: MODULE LIST.
 //! - `needs`: the values on disk that a command requires.
 //! - [`events`]: keyspace events and tracked reads of a command.
 //! - [`dump`], [`migrate`], [`export`]: values to and from other servers.
@@ -66,6 +66,7 @@ pub mod string;
 mod suggestions;
 pub mod table;
 mod vector;
+mod vector_set;
 pub mod zset;
 pub(crate) mod zset_pop;
 pub(crate) mod zset_range;

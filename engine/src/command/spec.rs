@@ -5,6 +5,7 @@ use super::call::{Run, ServerCommand};
 use super::place::Placement;
 use super::property::{Properties, Property};
 use crate::args::Args;
+use crate::error::{CommandError, wrong_arity};
 
 /// Flags, as COMMAND INFO names them.
 pub mod flag {
@@ -341,6 +342,14 @@ impl CommandSpec {
     /// Whether this is WAIT or WAITAOF.
     pub fn waits_for_nodes(&self) -> bool {
         matches!(self.run, Run::Server(ServerCommand::Wait | ServerCommand::Waitaof))
+    }
+
+    /// The error for a wrong number of arguments. Redis names vector set commands in capitals.
+    pub fn arity_error(&self) -> CommandError {
+        match self.group == crate::types::vector_set::TYPE.group {
+            true => wrong_arity(&self.full_name.to_ascii_uppercase()),
+            false => wrong_arity(self.full_name),
+        }
     }
 
     /// Whether the reply is a status, a number or an id, whatever the keys hold.

@@ -39,12 +39,27 @@ impl Editor<'_, '_> {
         edit: &[&[u8]],
         apply: impl FnOnce(&mut Extension, &mut Vec<Extension>) -> R,
     ) -> R {
-        let id = self.kind.id;
-        if is_unlogged_by_fault(self.kind.category) && !self.is_blank() {
-            return apply(self.update.value, self.removed);
-        }
-        self.update.emit(Kind::Extension, |arguments| arguments.byte(id).joined(edit));
+        self.log(edit);
         apply(self.update.value, self.removed)
+    }
+
+    /// Logs and returns the edit that `apply` has made. An empty one means that nothing changed.
+    pub(crate) fn edit_then_log<E: AsRef<[u8]>>(
+        &mut self,
+        apply: impl FnOnce(&mut Extension) -> E,
+    ) -> E {
+        let edit = apply(self.update.value);
+        if !edit.as_ref().is_empty() {
+            self.log(&[edit.as_ref()]);
+        }
+        edit
+    }
+
+    fn log(&mut self, edit: &[&[u8]]) {
+        let id = self.kind.id;
+        if !is_unlogged_by_fault(self.kind.category) || self.is_blank() {
+            self.update.emit(Kind::Extension, |arguments| arguments.byte(id).joined(edit));
+        }
     }
 
     /// Logs an edit whose result is `new`. The key keeps its TTL.

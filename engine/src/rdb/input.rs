@@ -27,7 +27,8 @@ pub struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    /// `budget_bytes` bounds what compressed strings and the shared fields of streams expand to.
+    /// `budget_bytes` bounds what compressed strings, the shared fields of streams and the links of
+    /// vector sets expand to.
     pub fn new(bytes: &'a [u8], budget_bytes: u64) -> Input<'a> {
         Input { rest: bytes, len: bytes.len(), container: None, expanded_bytes: 0, budget_bytes }
     }
@@ -50,7 +51,7 @@ impl<'a> Input<'a> {
         self.expanded_bytes
     }
 
-    pub(super) fn expand(&mut self, bytes: u64) -> Result<()> {
+    pub(crate) fn expand(&mut self, bytes: u64) -> Result<()> {
         self.expanded_bytes = self.expanded_bytes.saturating_add(bytes);
         if self.expanded_bytes > self.budget_bytes { Err(RdbError::TooLarge) } else { Ok(()) }
     }

@@ -21,6 +21,7 @@ pub mod suggestions;
 mod tests;
 mod tree;
 pub(crate) mod value;
+pub mod vector_set;
 
 pub use extension::{Extension, Object};
 
@@ -38,6 +39,7 @@ pub static TYPES: &[&ValueType] = &[
     &sketch::t_digest::TYPE,
     &series::TYPE,
     &array::TYPE,
+    &vector_set::TYPE,
 ];
 
 /// The types from this id on are not in the previous release, and need this cluster version.

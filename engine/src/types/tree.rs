@@ -34,6 +34,13 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         self.memory_bytes
     }
 
+    pub(super) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        self.floor(key).filter(|(found, _)| found.borrow() == key).map(|(_, value)| value)
+    }
+
     /// The last entry whose key is not greater than `key`.
     pub(super) fn floor<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&(K, V)>
     where

@@ -20,6 +20,8 @@ pub(crate) enum Rule {
     StreamTimes,
     /// Random choice: the shapes must match, and the chosen elements must exist.
     Chance,
+    /// The results of VSIM. Equal scores have any order, also at the limit of the count.
+    Ranking,
 }
 
 /// Tolerance for TTLs, which the servers report at different moments.
@@ -42,7 +44,10 @@ pub(crate) fn rule(args: &Words) -> Rule {
         }
         "xinfo" | "xpending" => Rule::StreamTimes,
         "sort" | "sort_ro" => sort_rule(args),
-        "srandmember" | "hrandfield" | "zrandmember" | "randomkey" | "spop" => Rule::Chance,
+        "srandmember" | "hrandfield" | "zrandmember" | "randomkey" | "spop" | "vrandmember" => {
+            Rule::Chance
+        }
+        "vsim" => Rule::Ranking,
         _ => Rule::Exact,
     }
 }
@@ -115,6 +120,9 @@ impl Comparer {
                     times::same(redis, ours, TOLERANCE_SECONDS * 1000, times::of_streams)
                 }
                 Rule::Chance => same_shape(redis, ours) && self.is_valid_choice(args, ours),
+                Rule::Ranking => {
+                    !redis.items().is_empty() && ranks(args, redis) == ranks(args, ours)
+                }
             };
         same || self.is_known_difference(args, redis, ours)
     }
@@ -175,6 +183,29 @@ fn sorted(node: &Node, group_len: usize) -> Node {
         }
         other => other.clone(),
     }
+}
+
+/// The scores of a reply to VSIM in their order, and the sorted results above the lowest score.
+fn ranks(args: &Words, reply: &Node) -> (Vec<Option<f64>>, Vec<Vec<Node>>) {
+    let includes = |option| usize::from(args.iter().any(|arg| lower(arg) == option));
+    let (score_count, attribute_count) = (includes("withscores"), includes("withattribs"));
+    let parts = |item| match Node::items(item) {
+        [] => std::slice::from_ref(item),
+        items => items,
+    };
+    let nodes = Vec::from_iter(reply.items().iter().flat_map(parts).cloned());
+    let results = nodes.chunks(1 + score_count + attribute_count);
+    let score = |result: &[Node]| {
+        engine::number::parse_f64(result.get(1).filter(|_| score_count > 0)?.text()?)
+    };
+    let scores = Vec::from_iter(results.clone().map(score));
+    let lowest = scores.last().copied().flatten();
+    let above = results.filter(|it| lowest.is_none() || score(it) != lowest);
+    let mut above = Vec::from_iter(
+        above.map(|it| [&it[..1], it.get(1 + score_count..).unwrap_or_default()].concat()),
+    );
+    above.sort();
+    (scores, above)
 }
 
 pub(super) fn is_close(a: &Node, b: &Node, tolerance: i64) -> bool {

@@ -87,6 +87,7 @@ pub fn is_comparable(step: &Step) -> bool {
         }
         // Redis deletes at once if the short TTL expires during the command.
         "pexpire" | "getex" => step.kind == Kind::Wait,
+        "vadd" | "vrem" | "vsetattr" => true,
         "bitfield" => args.iter().any(|arg| lower(arg) == "fail"),
         _ => false,
     };

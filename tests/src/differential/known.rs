@@ -53,6 +53,21 @@ pub static KNOWN: &[KnownDifference] = &[
         },
     },
     KnownDifference {
+        versions: ((8, 0), NEVER),
+        why: "VINFO and VLINKS: the graph has other levels, links and ids",
+        applies: |words, redis, ours| {
+            let (redis, ours) = (redis.items(), ours.items());
+            match name(words).as_str() {
+                "vinfo" => {
+                    let has_figures = redis.len() == 18 && ours.len() == 18;
+                    has_figures
+                        && (0..18).all(|at| [11, 15, 17].contains(&at) || redis[at] == ours[at])
+                }
+                other => other == "vlinks" && !redis.is_empty() && !ours.is_empty(),
+            }
+        },
+    },
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "BITCOUNT takes a start without an end, as in Valkey",
         applies: |words, _, _| name(words) == "bitcount" && words.len() == 3,
@@ -172,7 +187,9 @@ pub static KNOWN: &[KnownDifference] = &[
     KnownDifference {
         versions: ((7, 2), NEVER),
         why: "doubles: Redis's fast printer is at times off by one in the last digit",
-        applies: |words, redis, ours| name(words).contains('z') && same_doubles(redis, ours),
+        applies: |words, redis, ours| {
+            (name(words).contains('z') || name(words) == "vemb") && same_doubles(redis, ours)
+        },
     },
     KnownDifference {
         versions: (ALWAYS, (7, 2)),

@@ -54,6 +54,7 @@ fn queries_for(kind: &Node, key: &[u8], scope: Scope) -> Vec<Words> {
         Some(b"zset") => words!["ZRANGE", key, "0", "-1", "WITHSCORES"],
         Some(b"stream") => words!["XRANGE", key, "-", "+"],
         Some(b"array") => words!["ARSCAN", key, "0", "18446744073709551614"],
+        Some(b"vectorset") => words!["VRANGE", key, "-", "+"],
         _ => words!["GET", key],
     };
     let mut queries =

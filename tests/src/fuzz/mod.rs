@@ -5,7 +5,7 @@
 //! - [`acl`]: ACL rules. [`aof`]: append-only files. [`archive`]: objects of an archive.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
 //! - [`bloom`]: dumps of Bloom filters. [`json`]: JSON text, paths, edits and dumps.
-//! - [`sketches`]: commands, dumps and edits of sketches, time series and arrays.
+//! - [`sketches`]: commands, dumps and edits of sketches, time series, arrays and vector sets.
 //! - [`script`]: sources of scripts, payloads of libraries, and input of their codecs.
 //! - [`tokens`]: JWTs, key sets, IAM tokens and the issuers' file.
 //! - [`links`]: peer input. [`http`]: the metrics port. [`replies`]: of other servers.
@@ -77,6 +77,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "rdb-file", case: rdb::file_case },
     Fuzzer { name: "streams", case: streams::case },
     Fuzzer { name: "tokens", case: tokens::case },
+    Fuzzer { name: "vector-sets", case: sketches::vector_set_case },
     Fuzzer { name: "values", case: values::case },
 ];
 

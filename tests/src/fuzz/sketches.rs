@@ -1,4 +1,4 @@
-//! Fuzzes sketches, time series and arrays with odd arguments, dumps and edits.
+//! Fuzzes sketches, time series, arrays and vector sets with odd arguments, dumps and edits.
 //!
 //! Reads and failed commands change nothing. Every value replays from its logged effects, and
 //! survives a dump. Decoders allocate little, whatever sizes their input claims.
@@ -9,7 +9,7 @@ use engine::command::testing::Fixture;
 use engine::keyspace::ValueRef;
 use engine::rdb;
 use engine::types::sketch::{count_min, cuckoo, t_digest, top_k};
-use engine::types::{Extension, ValueType, array, series};
+use engine::types::{Extension, ValueType, array, series, vector_set};
 
 use super::memory::within;
 use super::rdb::damage;
@@ -23,6 +23,10 @@ const SERIES_WORDS: &str = "d - + 0 1 7 300 300 9223372036854775807 -1 1e308 nan
 const ARRAY_WORDS: &str = "0 0 1 7 300 18446744073709551614 18446744073709551615 -1 - +  1e4932 \
                            SUM MIN XOR MATCH GLOB LIMIT REV FULL";
 const REGEX_BYTES: &[u8] = b"()(())[[]]{}{},,|*+?^$.-:\\\\\\0129aQExbi#\0\xff";
+const VECTOR_WORDS: &str = "VALUES VALUES FP32 ELE 1 1 3 0 -1 1e39 1e-45 abcd abcdefghijkl e1 moved \
+                            - + [e  RAW REDUCE COUNT 9223372036854775807 TRUTH WITHSCORES";
+const FILTER_PARTS: &str = r#".n .n . 1 -1 1e 9 "a" ' \ [ ] , ( ) ! - ** % == in or null  "#;
+const JSON_PARTS: &str = r#""n": "n": "m": " \ [ [ ] ] { } , , 1 -e true null  "#;
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
 pub(crate) fn case(seed: u64) {
@@ -59,6 +63,24 @@ pub(crate) fn array_case(seed: u64) {
     }
 }
 
+/// Also tries random filters on random attributes.
+pub(crate) fn vector_set_case(seed: u64) {
+    let (random, fixture) = (&mut Random::new(seed), &mut Fixture::new(1));
+    fuzz(fixture, &vector_set::TYPE, random);
+    let mut text = |parts: &str| {
+        let parts = Vec::from_iter(parts.split(' '));
+        String::from_iter((0..random.below(8)).map(|_| *random.pick(&parts)))
+    };
+    fixture.run("FLUSHALL");
+    fixture.run("VADD k VALUES 1 1 e");
+    for _ in 0..50 {
+        run(fixture, &[b"VSETATTR", b"k", b"e", format!("{{{}", text(JSON_PARTS)).as_bytes()]);
+        for filter in [&text(FILTER_PARTS), "1 in .n"] {
+            run(fixture, &[b"VSIM", b"k", b"ELE", b"e", b"FILTER", filter.as_bytes()]);
+        }
+    }
+}
+
 fn fuzz(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
     fixture.settings.maxmemory_bytes = 1 << 16;
     exercise(fixture, kind, random);
@@ -92,6 +114,7 @@ fn exercise(fixture: &mut Fixture, kind: &ValueType, random: &mut Random) {
     let words = match kind.category {
         "timeseries" => SERIES_WORDS,
         "array" => ARRAY_WORDS,
+        "vectorset" => VECTOR_WORDS,
         _ => WORDS,
     };
     let choices = Vec::from_iter(words.split(' ').map(str::as_bytes));
@@ -143,4 +166,5 @@ fn first_seeds_pass() {
     (0..60).for_each(case);
     (0..30).for_each(series_case);
     (0..30).for_each(array_case);
+    (0..30).for_each(vector_set_case);
 }

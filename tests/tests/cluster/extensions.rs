@@ -21,6 +21,8 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     (0..500).for_each(|number| drop(run(client, &format!("FT.SUGADD words w{number} 0.{number}"))));
     run(client, &format!("CF.INSERT cf ITEMS{items}; TOPK.RESERVE top 9; TOPK.ADD top{items}"));
     run(client, &format!("ARINSERT array{items}; ARSET array 9000000000 far"));
+    let point = |at| format!("VALUES 300{} {at} p{at} NOQUANT EF 16", " 99".repeat(299));
+    (0..500).for_each(|at| drop(run(client, &format!("VADD points {}", point(at)))));
     run(client, "CMS.INITBYDIM {k}c 9000 3; CMS.INITBYDIM {x}c 9000 3; TDIGEST.CREATE {k}t");
     let samples: String = (1..2000).map(|time| format!(" {{k}}s {time} {time}.1")).collect();
     run(client, "TS.CREATE {k}s LABELS a b; TS.CREATE {x}s; CLIENT ROLLBACK ON");
@@ -31,6 +33,7 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     run(client, "CMS.INCRBY {k}c a 2; CMS.MERGE {x}c 1 {k}c WEIGHTS 3; TOPK.INCRBY top a 900");
     run(client, "TDIGEST.ADD {k}t 1 2 3; TDIGEST.MERGE {x}t 1 {k}t");
     run(client, "FT.SUGDEL words w7; ARDELRANGE array 5 1004; ARINSERT array 1.5");
+    run(client, "VREM points p7; VSETATTR points p9 {\"n\":1}");
     run(client, "MULTI; BF.ADD wide a; JSON.SET long $[7] 1; JSON.SET short $ [2.5]; EXEC");
     cluster.replace_leader(leader).unwrap();
     assert_eq!(cluster.ask("BF.MADD wide a b").unwrap().flat(), "0 1");
@@ -40,15 +43,17 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     let reads = "BF.MEXISTS wide b c => 1 0; JSON.GET long $[7] => [1]; JSON.GET short => [2.5]; \
                  TS.QUERYINDEX a=b => {k}s; TS.RANGE {x}s 1 + LATEST => 1000 1000 2000 1; \
                  ARCOUNT array => 14002; ARNEXT array => 15001; ARGET array 15000 => 1.5; \
+                 VCARD points => 499; VSIM points ELE p8 FILTER .n => p9; \
                  CMS.QUERY {x}c a => 6; TOPK.QUERY top a => 1; TDIGEST.QUANTILE {x}t 0.5 => 2";
     let reader = &mut cluster.reader(leader).unwrap();
     converse(reader, reads);
+    let reads = format!("{reads}; VLINKS points p8 => {}", run(reader, "VLINKS points p8"));
     let expected = format!("{reads}; DEBUG DIGEST => {}", run(reader, "DEBUG DIGEST"));
 
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start(&directory.path().join("data"), &FLAGS).unwrap();
     let (other, file) = (&mut server.client().unwrap(), &directory.path().join("dump.rdb"));
-    assert!(transfer("export", file, cluster.addresses()[leader]).contains("13 keys need"));
+    assert!(transfer("export", file, cluster.addresses()[leader]).contains("14 keys need"));
     transfer("import", file, server.address());
     converse(other, &format!("{expected}; DEL grown long => 2"));
     for key in ["grown", "long"] {

@@ -32,7 +32,8 @@ const LAYOUTS: &str = "append 5 value;setrange 6 offset value;expire 7 expires_m
     xgroup 48 5 group last_id entries_read;xdelgroup 48 6 group;\
     xclaim 48 7 group consumer seen_ms active_ms pending;xdelconsumer 48 8 group consumer;\
     xack 48 9 group ids;xcfgset 48 11 duration_s max_size added duplicates;\
-    xremember 48 12 producer name id;xforget 48 13 count;xnack 48 14 group pending";
+    xremember 48 12 producer name id;xforget 48 13 count;xnack 48 14 group pending;\
+    vectorset 49 10 edit";
 
 /// A server with an archive.
 pub(crate) struct Source {
@@ -242,7 +243,7 @@ fn effects(op: &str, args: &Json) -> Vec<Vec<u8>> {
             let image = edits.fold(vec![6], |image, edit| [&image, &edit[1..]].concat());
             return vec![[encode("9 expires_ms", args), pack([&image[..]])].concat()];
         }
-        ("put", Some("array")) => {
+        ("put", Some("array" | "vectorset")) => {
             let payload = bytes(&args["value"]);
             let (encoding, value) = rdb::unseal(&payload).unwrap();
             let (input, hasher) = (&mut Input::new(value, u64::MAX), Hasher64::new([1; 4]));

@@ -50,6 +50,13 @@ fn contents(address: SocketAddr, has_field_ttls: bool) -> BTreeMap<String, Vec<S
                     ["ARSCAN ? 0 18446744073709551614", "ARNEXT ?"]
                         .map(|it| ask(it, &[key]).show()),
                 ),
+                b"vectorset" => {
+                    let names = ask("VRANGE ? - +", &[key]).leaves();
+                    facts.extend(names.iter().map(|name| {
+                        let attributes = ask("VGETATTR ? ?", &[key, name]).leaves().concat();
+                        format!("{}: {}", name.escape_ascii(), attributes.escape_ascii())
+                    }));
+                }
                 b"set" => facts.extend(ask("SMEMBERS ?", &[key]).items().iter().map(Node::show)),
                 b"zset" => {
                     let words = ask("ZRANGE ? 0 -1 WITHSCORES", &[key]).leaves();
@@ -113,7 +120,9 @@ fn target_ends_equal_after_random_writes_and_kills() {
     let mut tool = start(&source);
     for (round, part) in (seed * 100..).zip(["", "streams", "lists", "hash", "sets", ""]) {
         let only = families().into_iter().filter(|it| it.contains(part)).map(String::from);
-        let only: Vec<_> = only.filter(|it| redis.version() >= (8, 8) || it != "arrays").collect();
+        let only: Vec<_> = only
+            .filter(|it| redis.version() >= (8, 8) || !["arrays", "vectors"].contains(&it.as_str()))
+            .collect();
         for (kill, after) in [(20, "loading"), (40, "copying")] {
             source.write_randomly(round + kill, 200, &only);
             drop(tool);
@@ -452,4 +461,23 @@ fn edits_of_arrays_reach_the_target_as_commands() {
     source.run("ARRING large 99999 new; ARDELRANGE large 5 500; ARCHIVE MARK mirror-cut-over");
     tool.ends(0, "; 0 needed repair");
     assert_eq!(contents(target.address(), true), contents(source.server.address(), true));
+}
+
+#[test]
+fn edits_of_vector_sets_reach_the_target_as_commands() {
+    let mut source = Source::start();
+    let target = source.site.start("target", "").unwrap();
+    let values = " 0.5".repeat(2999);
+    (0..200).for_each(|at| source.run(&format!("VADD large VALUES 3000{values} {at} e{at} EF 1")));
+    let tool = mirror(&source, target.address(), "");
+    source.mark();
+    let client = &mut target.client().unwrap();
+    client.await_reply("VCARD large", "200").unwrap();
+    source.run(&format!("VADD large VALUES 3000 9{values} e5 SETATTR moved; VREM large e6"));
+    source.run("VSETATTR large e7 text; VADD one VALUES 1 1 a; EXPIRE one 9000");
+    source.mark();
+    source.run("VADD one VALUES 1 -1 a; ARCHIVE MARK mirror-cut-over");
+    tool.ends(0, "; 0 needed repair");
+    assert_eq!(contents(target.address(), true), contents(source.server.address(), true));
+    assert!(client.run("INFO commandstats").unwrap().flat().contains("cmdstat_vrem:calls=2"));
 }

@@ -32,15 +32,15 @@ const SIGNS: [[f32; 16]; 4] = {
 
 /// Compiles a function a second time for AVX2. Only the calls that it inlines profit.
 macro_rules! vectorized {
-    ($($(#[$doc:meta])* pub(crate) fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?
+    ($($(#[$doc:meta])* $vis:vis fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?
         $body:block)*) => {$(
         $(#[$doc])*
-        pub(crate) fn $name($($arg: $type),*) $(-> $result)? {
+        $vis fn $name($($arg: $type),*) $(-> $result)? {
             #[cfg(target_arch = "x86_64")]
-            if is_x86_feature_detected!("avx2") {
-                #[target_feature(enable = "avx2")]
+            if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("popcnt") {
+                #[target_feature(enable = "avx2,popcnt")]
                 fn wide($($arg: $type),*) $(-> $result)? $body
-                // SAFETY: the processor has the feature that `wide` is compiled for.
+                // SAFETY: the processor has the features that `wide` is compiled for.
                 return unsafe { wide($($arg),*) };
             }
             $body
@@ -49,8 +49,14 @@ macro_rules! vectorized {
 }
 
 vectorized! {
-    pub(crate) fn dot(a: &[f32], b: &[f32]) -> f32 {
+    pub fn dot(a: &[f32], b: &[f32]) -> f32 {
         sum(a, b, |a, b| a * b)
+    }
+
+    /// The number of bits that differ.
+    pub fn hamming_distance(a: &[[u32; 2]], b: &[[u32; 2]]) -> u32 {
+        let word = |halves: &[u32; 2]| bytemuck::cast::<_, u64>(*halves);
+        a.iter().zip(b).map(|(a, b)| (word(a) ^ word(b)).count_ones()).sum()
     }
 
     pub(crate) fn squared_distance(a: &[f32], b: &[f32]) -> f32 {
@@ -141,6 +147,37 @@ vectorized! {
     }
 }
 
+/// The dot product of at most 65,536 bytes, none of which is -128.
+#[inline]
+pub fn dot_bytes(a: &[i8], b: &[i8]) -> i32 {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        // SAFETY: the processor has AVX2.
+        return unsafe { dot_bytes_avx2(a, b) };
+    }
+    dot_bytes_portably(a, b)
+}
+
+#[inline(always)]
+fn dot_bytes_portably(a: &[i8], b: &[i8]) -> i32 {
+    a.iter().zip(b).map(|(a, b)| i32::from(*a) * i32::from(*b)).sum()
+}
+
+/// The instruction multiplies unsigned bytes by signed ones, so the signs of `a` move to `b`.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2")]
+fn dot_bytes_avx2(a: &[i8], b: &[i8]) -> i32 {
+    use std::arch::x86_64::*;
+    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<32>(), b.as_chunks::<32>());
+    let mut sums = _mm256_setzero_si256();
+    for (a, b) in a.iter().zip(b) {
+        let (a, b) = (bytemuck::cast(*a), bytemuck::cast(*b));
+        let pairs = _mm256_maddubs_epi16(_mm256_abs_epi8(a), _mm256_sign_epi8(b, a));
+        sums = _mm256_add_epi32(sums, _mm256_madd_epi16(pairs, _mm256_set1_epi16(1)));
+    }
+    bytemuck::cast::<_, [i32; 8]>(sums).iter().sum::<i32>() + dot_bytes_portably(a_rest, b_rest)
+}
+
 #[inline(always)]
 pub(super) fn set_bits(group: &mut Group, lane: usize, bits: u8) {
     let (byte, shift) = (&mut group[lane % 16], lane / 16 * 4);
@@ -149,7 +186,7 @@ pub(super) fn set_bits(group: &mut Group, lane: usize, bits: u8) {
 
 /// Asks the processor to load the memory of `items`.
 #[inline]
-pub(crate) fn prefetch<T>(items: &[T]) {
+pub fn prefetch<T>(items: &[T]) {
     let (start, bytes) = (items.as_ptr().cast::<i8>(), size_of_val(items));
     (0..bytes).step_by(64).for_each(|offset| prefetch_line(start.wrapping_add(offset)));
     // Unless the items are aligned, they may reach into one more line.
@@ -286,6 +323,9 @@ mod tests {
             assert_eq!(look_up(&codes, &tables, &codes), look_up_portably(&codes, &tables));
             let [a, b] = [(); 2].map(|()| rng.vector(len + 1));
             assert_eq!(dot(&a, &b), sum(&a, &b, |a, b| a * b));
+            let [a, b] =
+                [a, b].map(|it| Vec::from_iter(it.iter().map(|it| (it * 400.0) as i8 | 1)));
+            assert_eq!(dot_bytes(&a, &b), dot_bytes_portably(&a, &b));
         }
     }
 

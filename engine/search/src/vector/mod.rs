@@ -3,11 +3,11 @@
 //! FLAT compares a query with every vector. HNSW is served without a graph (ADR 83): `lists`
 //! clusters the vectors, `codes` keeps one bit per dimension, `directory` finds the nearest lists,
 //! and `probe` scans them for candidates, which are then compared exactly. `kernels` has the SIMD
-//! loops.
+//! loops, which vector sets use too.
 
 mod codes;
 mod directory;
-mod kernels;
+pub mod kernels;
 pub(crate) mod lists;
 pub(crate) mod probe;
 

@@ -312,7 +312,8 @@ impl Parser<'_> {
         if has_braces && !self.skip(b"}") {
             return Err(MISSING_BRACE);
         }
-        Ok(u8::try_from(code).map_or_else(|_| Expression::single(Hir::fail()), Expression::byte))
+        let byte = u8::try_from(code).map(|byte| ClassBytesRange::new(byte, byte));
+        Ok(Expression::class(self.folded(ClassBytes::new(byte))))
     }
 
     /// Reads what follows an opening bracket. A backslash has no meaning there.

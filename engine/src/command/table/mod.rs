@@ -39,6 +39,7 @@ mod t_digest;
 mod top_k;
 mod transaction;
 mod transfer;
+mod vector_set;
 mod zset;
 mod zset_range;
 
@@ -94,6 +95,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     t_digest::COMMANDS,
     series::COMMANDS,
     array::COMMANDS,
+    vector_set::COMMANDS,
 ];
 
 /// Longest name of a command or subcommand.

@@ -7,7 +7,7 @@ const HEAD: &str = "# Commands
 
 <!-- made from the rows and support.txt in engine/src/command/table -->
 
-This page lists every command of Redis 8.8 and Valkey 9.1, except those of Sentinel and of modules other than JSON, search, time series, Bloom filters and sketches.
+This page lists every command of Redis 8.8 and Valkey 9.1, except those of Sentinel and of modules other than vector sets, JSON, search, time series, Bloom filters and sketches.
 [Compatibility](compatibility.md) explains the differences and lists those common to all commands.
 
 | state | meaning |

@@ -153,6 +153,7 @@ pub static FIXED: &[Fixed] = fixed! {
     "ts-ignore-max-val-diff" = "0.000000": "TS.CREATE and TS.ADD set it for each series";
     "ts-num-threads" = "3": "--cores says how many threads there are";
     "ts-retention-policy" = "0": "TS.CREATE and TS.ADD set it for each series";
+    "vset-force-single-threaded-execution" = "no": "only large commands run on threads";
 };
 
 #[cfg(test)]

@@ -68,7 +68,6 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
     ("tcp-backlog", "the system maximum is used"),
     ("tls-", "docs/operate/encryption.md lists the settings of TLS"),
     ("unixsocketgroup", "the socket takes the group of a setgid directory"),
-    ("vset-", ""),
     ("watchdog-period", ""),
 ];
 

@@ -488,7 +488,7 @@ impl Core {
                 check_debug_allowed(&self.context, connection)?;
                 return Err(unknown_or_arity(args));
             }
-            Ok(spec) => return Err(engine::error::wrong_arity(spec.full_name)),
+            Ok(spec) => return Err(spec.arity_error()),
             Err(error) => {
                 if table::find(args.at(0)).is_some_and(|parent| parent.has(PROTECTED)) {
                     check_debug_allowed(&self.context, connection)?;

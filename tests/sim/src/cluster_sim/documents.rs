@@ -7,8 +7,9 @@
 use crate::sim::client::Reply;
 
 const COUNT_ARRAY: &str = "AROP tally:array 0 99999999 MATCH gone";
+const COUNT_VECTORS: &str = "VCARD tally:vectors";
 
-const STEP: [&str; 40] = [
+const STEP: [&str; 45] = [
     "MULTI",
     r#"JSON.SET tally:j $ {"count":0,"list":[],"map":{}} NX"#,
     r#"JSON.MERGE tally:j $.map {"m#":"@"}"#,
@@ -38,9 +39,14 @@ const STEP: [&str; 40] = [
     "ARRING tally:ring 3 #",
     "ARSET tally:sparse #000 #",
     "ARDELRANGE tally:sparse 0 #",
+    "VADD tally:vectors VALUES 2 # 99 v# M 4 EF 4 SETATTR @",
+    "VADD tally:vectors VALUES 2 99 # gone M 4 EF 4",
+    "VSETATTR tally:vectors v# #",
+    "VREM tally:vectors gone",
     "CHECK",
     "XLEN __events__:{3560}",
     COUNT_ARRAY,
+    COUNT_VECTORS,
     "TS.RANGE tally:series - + AGGREGATION count 99999999999",
     "TS.RANGE tally:counts - + LATEST AGGREGATION sum 99999999999",
     "TS.RANGE tally:late 1 + AGGREGATION sum 99999999999",
@@ -64,7 +70,8 @@ pub(crate) fn configure(config: &mut base::config::Config, plan: &super::plan::P
 /// The commands of one step. `value` is new. With `is_tagged`, all keys have one slot.
 /// Unless `has_newest_version`, the newest types may be refused, so their sizes are not read.
 pub(super) fn commands(value: u64, is_tagged: bool, has_newest_version: bool) -> String {
-    let is_skipped = |command| !has_newest_version && command == COUNT_ARRAY;
+    let is_skipped =
+        |command| !has_newest_version && [COUNT_ARRAY, COUNT_VECTORS].contains(&command);
     let step = STEP.map(|it| if is_skipped(it) { "XLEN __events__:{3560}" } else { it }).join(";");
     let step = step.replace('#', &value.to_string()).replace('@', &"x".repeat(1500));
     let check = if value.is_multiple_of(4) {
@@ -82,6 +89,7 @@ pub(super) fn count(reply: &Reply) -> Result<u64, String> {
             ..,
             events,
             array,
+            vectors,
             samples,
             buckets,
             late,
@@ -95,7 +103,7 @@ pub(super) fn count(reply: &Reply) -> Result<u64, String> {
         ] = &parts[..]
         && let Reply::Integer(count) = filter
         && [digest, cms] == [&Reply::Array(vec![Reply::Integer(*count)]); 2]
-        && [events, array, list, map, suggestions] == [filter; 5]
+        && [events, array, vectors, list, map, suggestions] == [filter; 6]
         && let row = Reply::Array(vec![Reply::Integer(0), Reply::Simple(count.to_string())])
         && [samples, buckets, late] == [&Reply::Array(vec![row]); 3]
         && *sum == count.to_string().as_bytes()

@@ -45,9 +45,9 @@ const NUMBERS: &str = "0.1 0.7 0.35 5.6 1.0 -0.0 1.50 1e3 1e-7 1e30 1e4932 -1e49
                        9223372036854775807 9223372036854775807.5 0.10000000149011612";
 
 const REGEX_PARTS: &str = r"a b A m 1 2 . . - * + ? | | ( ( ) ) ^ $ [a-c] [^a-m] [[:digit:]] \d \w
-    \W \s \. \< \> \b {2} {1,3} {,2} {2,} []1] [[:upper:]_] \x61 (?i) (?:a|b) \Qa.\E *? ba fo";
+    \W \s \. \< \> \b {2} {1,3} {,2} {2,} []1] [[:upper:]_] \x31 (?i) (?:a|b) \Qa.\E *? ba fo";
 const ODD_REGEX_PARTS: &str =
-    r"[ { } \ \1 {3,1} {256} {} [b-a] [[:no:]] [[.a.]] [a-c-e] (?x) \x{62} \x{1 (?#c) (?-i:A)";
+    r"[ { } \ \1 {3,1} {256} {} [b-a] [[:no:]] [[.a.]] [a-c-e] (?x) \x{32} \x{1 (?#c) (?-i:A)";
 
 pub(super) fn value(kind: &str, random: &mut Random) -> Option<Vec<u8>> {
     let mut pick =

@@ -124,6 +124,8 @@ pub(crate) fn spoil(args: &mut Words, random: &mut Random) {
             "zrangestore",
             "zremrange",
             "zadd",
+            "vadd",
+            "vsim",
         ]
         .iter()
         .any(|part| name.contains(part))

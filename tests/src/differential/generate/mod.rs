@@ -20,6 +20,7 @@ mod streams;
 mod strings;
 mod transactions;
 mod values;
+mod vectors;
 mod zsets;
 
 use super::random::Random;
@@ -53,6 +54,7 @@ static FAMILIES: &[&Family] = &[
     &hash_expiry::FAMILY,
     &hash_expiry::SETS,
     &arrays::FAMILY,
+    &vectors::FAMILY,
 ];
 
 /// The families that need more than Redis 7.0, with the first version to compare them with.
@@ -66,6 +68,7 @@ const MIN_VERSIONS: &[(&str, (u32, u32))] = &[
     ("streams-8.2", (8, 2)),
     ("streams-8.6", (8, 6)),
     ("streams-8.8", (8, 8)),
+    ("vectors", (8, 8)),
 ];
 
 /// The names of the families that a version of Redis has.
@@ -140,6 +143,8 @@ fn compensating_write(args: &Words) -> Option<Words> {
         // Redis makes these changes without failing a WATCH.
         ("pfdebug", [_, key]) => Some(words!["PFMERGE", key.clone()]),
         ("bitfield", [key, ..]) if includes("fail") => Some(words!["APPEND", key.clone(), ""]),
+        // These fail a WATCH in Redis even if they change nothing.
+        ("vadd" | "vrem" | "vsetattr", _) => Some(words!["UNWATCH"]),
         _ => None,
     }
 }
@@ -158,6 +163,7 @@ fn candidates_query(args: &Words) -> Option<Words> {
         ("randomkey", _) => Some(words!["KEYS", "*"]),
         ("pfcount", Some(key)) if args.len() == 2 => Some(words!["PFADD", key]),
         ("srandmember", Some(key)) => Some(words!["SMEMBERS", key]),
+        ("vrandmember", Some(key)) => Some(words!["VRANGE", key, "-", "+"]),
         ("hrandfield", Some(key)) => Some(words!["HGETALL", key]),
         ("zrandmember", Some(key)) => Some(words!["ZRANGE", key, "0", "-1", "WITHSCORES"]),
         _ => None,

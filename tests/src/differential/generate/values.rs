@@ -90,6 +90,7 @@ pub(super) fn push(kind: &str, letter: char, random: &mut Random, out: &mut Word
         }
         other => super::streams::value(other, random)
             .or_else(|| super::arrays::value(other, random))
+            .or_else(|| super::vectors::value(other, random))
             .unwrap_or_else(|| panic!("no kind of value is named {other}")),
     };
     out.push(word);

@@ -9,6 +9,7 @@ use engine::keyspace::ValueRef;
 use engine::number::format_double;
 use engine::system::Section;
 use engine::system::library::Library;
+use engine::types::vector_set::{self, Step};
 use engine::types::{TYPES, ValueType, array, json as documents, series};
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Delivery, Edit, Ids, Sequence};
@@ -126,6 +127,9 @@ fn single(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
             ("timeseries", series_edit(edit)?)
         }
         Change::Extension { id, edit } if id == array::TYPE.id => ("array", array_edit(edit)?),
+        Change::Extension { id, edit } if id == vector_set::TYPE.id => {
+            ("vectorset", vector_set_edit(edit)?)
+        }
         Change::Extension { id, edit } => match ValueType::by_id(id) {
             Some(kind) => (kind.label(), json!({"edit": binary(edit)})),
             None => anyhow::bail!("unknown type {id}; upgrade quoring-ctl"),
@@ -154,6 +158,26 @@ fn array_edit(edit: &[u8]) -> Result<Json> {
         array::Edit::Delete { first, last } => json!({"deleted": [first, last]}),
         array::Edit::Seek { cursor } => json!({"cursor": cursor}),
     })
+}
+
+/// An update removes its element before it adds it, so the last step about an element counts.
+fn vector_set_edit(edit: &[u8]) -> Result<Json> {
+    let describe = |step: &Step<'_>| match step {
+        Step::Add(it) => Some(json!({
+            "element": text(it.name),
+            "vector": binary(&it.vector()),
+            "attributes": it.attributes.map(text),
+        })),
+        Step::Remove { name } => Some(json!({"element": text(name), "removed": true})),
+        Step::Attributes { name, attributes } => {
+            Some(json!({"element": text(name), "attributes": attributes.map(text)}))
+        }
+        Step::Toggle { .. } => None,
+    };
+    let args = Step::parse_all(edit).and_then(|steps| steps.iter().rev().find_map(describe));
+    let mut args = args.context("invalid edit of a vector set")?;
+    args["edit"] = binary(edit);
+    Ok(args)
 }
 
 pub(super) fn text(bytes: &[u8]) -> Json {

@@ -13,6 +13,7 @@ use engine::rdb::{self, Encoding};
 use engine::slot::slot_of;
 use engine::types::Extension;
 use engine::types::array::{self, Array};
+use engine::types::vector_set::{self, VectorSet};
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Edit, Stream, Word};
 
@@ -37,6 +38,11 @@ pub(crate) trait Outlet {
     /// The newest format that the server reads.
     fn format(&self) -> rdb::Format {
         rdb::Format::Redis88
+    }
+
+    /// Whether the server has [`vector_set::LOAD_COMMAND`].
+    fn loads_vector_sets(&self) -> bool {
+        true
     }
 }
 
@@ -197,7 +203,8 @@ impl Key<'_> {
     }
 
     fn send_extension(&self, value: &Extension, outlet: &mut impl Outlet) -> Result<()> {
-        let Some(load_commands) = value.kind().load_commands else {
+        let has_commands = !value.is(&vector_set::TYPE) || outlet.loads_vector_sets();
+        let Some(load_commands) = value.kind().load_commands.filter(|_| has_commands) else {
             return self.restore(&self.payload(), None, outlet);
         };
         let mut outcome = Ok(());
@@ -262,6 +269,9 @@ fn measure(item: &Item<'_>) -> (&'static str, u64) {
         Item::Scored(..) => ("ZCARD", 1),
         Item::Field { .. } => ("HLEN", 1),
         Item::Extension(value) if value.is(&array::TYPE) => ("ARCOUNT", Array::of(value).count()),
+        Item::Extension(value) if value.is(&vector_set::TYPE) => {
+            ("VCARD", VectorSet::of(value).count() as u64)
+        }
         Item::Extension(_) => ("EXISTS", 1),
         Item::Stream(edit) => ("XLEN", matches!(edit, Edit::Add { .. }).into()),
     }

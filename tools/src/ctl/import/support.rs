@@ -32,7 +32,7 @@ const UNMAPPED: &str = "--map-db does not name its database";
 const NO_INDEXES: &str = "indexes and dictionaries can move only with --map-db 0=0";
 const FOREIGN_INDEXES: &str =
     "the search indexes of Redis or Valkey (`migrate` copies them; or repeat FT.CREATE afterwards)";
-const MODULE_VALUE: &str = "a vector set, or another unknown module type or version";
+const MODULE_VALUE: &str = "an unknown module type or version";
 
 pub(crate) struct Support {
     /// Has the target's cluster version, and the dictionaries that fit.

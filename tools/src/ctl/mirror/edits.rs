@@ -6,6 +6,7 @@ use engine::effect::removal::Removal;
 use engine::keyspace::{Entry, ValueRef};
 use engine::number::format_double;
 use engine::rdb::Format;
+use engine::types::vector_set::{self, Step, VectorSet};
 use engine::types::{SendCommand, array};
 use engine::value::stream::{Delivery, Edit, Id, Ids, Sequence, Stream};
 
@@ -89,6 +90,14 @@ impl Editor<'_> {
             (Change::Extension { id, edit }, _) if id == array::TYPE.id => {
                 let edit = array::Edit::parse(edit).filter(|_| support.has_type(&array::TYPE))?;
                 self.run_all(|key, send| edit.send_commands(key, send))
+            }
+            // An update is a removal and an addition, between which the key must not be empty.
+            (Change::Extension { edit, .. }, ValueRef::Extension(set))
+                if set.is(&vector_set::TYPE) && VectorSet::of(set).count() > 1 =>
+            {
+                let steps = Step::parse_all(edit).filter(|_| support.has_type(set.kind()))?;
+                require(steps.iter().all(Step::has_command))?;
+                self.run_all(|key, send| steps.iter().for_each(|it| it.send_command(key, send)))
             }
             (Change::Stream(edit), ValueRef::Stream(stream)) => self.stream(stream, edit.unpack()),
             _ => None,

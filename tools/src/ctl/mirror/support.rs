@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use engine::keyspace::{Entry, ValueRef};
 use engine::limits::DATABASES_MAX;
 use engine::rdb::Format;
-use engine::types::{TYPES, ValueType, bloom};
+use engine::types::{TYPES, ValueType, bloom, vector_set};
 
 use super::shadow::value_of;
 use super::target::MARKER;
@@ -16,6 +16,7 @@ use crate::ctl::status::Info;
 pub(super) struct Support {
     pub format: Format,
     pub has_field_ttls: bool,
+    pub loads_vector_sets: bool,
     database_count: usize,
     pub arg_bytes_max: usize,
     pub query_bytes_max: usize,
@@ -42,6 +43,7 @@ impl Support {
         ensure!(has("PEXPIRETIME")?, "the target must be Redis 7.0 or newer, or Valkey");
         // Valkey's `bf` module has other formats, and no BF.LOADCHUNK.
         let (has_bloom, has_field_ttls) = (has("BF.LOADCHUNK")?, has("HPEXPIREAT")?);
+        let loads_vector_sets = has(vector_set::LOAD_COMMAND)?;
         let mut type_ids = Vec::new();
         for kind in TYPES.iter().filter(|kind| has_bloom || kind.module != bloom::TYPE.module) {
             if let Some(spec) = engine::command::table::of_group(kind.group).next()
@@ -63,6 +65,7 @@ impl Support {
         Ok(Support {
             format,
             has_field_ttls,
+            loads_vector_sets,
             database_count,
             arg_bytes_max: limit(link, "proto-max-bulk-len")?,
             query_bytes_max: limit(link, "client-query-buffer-limit")?,
@@ -122,6 +125,7 @@ fn feature_of(kind: &ValueType) -> &'static str {
         "bloom" => "Redis's Bloom filters",
         "suggestions" => "search suggestions",
         "array" => "arrays",
+        "vectorset" => "vector sets",
         label => label,
     }
 }

@@ -253,6 +253,10 @@ impl Outlet for InDatabase<'_> {
     fn format(&self) -> Format {
         self.0.support.format
     }
+
+    fn loads_vector_sets(&self) -> bool {
+        self.0.support.loads_vector_sets
+    }
 }
 
 fn time_ms(reply: Value) -> Result<i64> {
