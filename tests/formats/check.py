@@ -147,7 +147,7 @@ def main() -> None:
         check_value_files(client, folder / "data")
     # An entry that has only a cut is not archived.
     known = {"effect": {*reader.EFFECTS} - {58}, "edit": reader.EDITS, "record": reader.RECORDS}
-    known |= {"stored type": {*reader.IMAGES} - {6, 7}, "compression": {0, 1}}
+    known |= {"stored type": {*reader.IMAGES} - {6, 7, 15}, "compression": {0, 1}}
     for name, kinds in (known | {"type in pieces": reader.IMAGES}).items():
         assert not (missed := {*kinds} - reader.met[name]), f"no {name} was of {missed}"
     print("the reader gets the server's digests")

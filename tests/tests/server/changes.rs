@@ -33,7 +33,7 @@ const LAYOUTS: &str = "append 5 value;setrange 6 offset value;expire 7 expires_m
     xclaim 48 7 group consumer seen_ms active_ms pending;xdelconsumer 48 8 group consumer;\
     xack 48 9 group ids;xcfgset 48 11 duration_s max_size added duplicates;\
     xremember 48 12 producer name id;xforget 48 13 count;xnack 48 14 group pending;\
-    vectorset 49 10 edit";
+    sexpire 34 expires_ms member;spersist 35 member;vectorset 49 10 edit";
 
 /// A server with an archive.
 pub(crate) struct Source {
@@ -256,6 +256,9 @@ fn effects(op: &str, args: &Json) -> Vec<Vec<u8>> {
         ("put", Some(kind)) => {
             let parts = items().flat_map(|item| match kind {
                 "list" => effects("rpush", &json!({"value": item})),
+                "set" if item.get("member").is_some() => {
+                    [effects("sadd", item), expiry("sexpire", item)].concat()
+                }
                 "set" => effects("sadd", &json!({"member": item})),
                 "zset" => effects("zadd", item),
                 _ => [effects("hset", item), expiry("hexpire", item)].concat(),

@@ -21,7 +21,7 @@ use super::document;
 const NAMES: &str = "del set append setrange expire persist put rename flushdb swapdb hset \
     hdel hexpire hpersist lpush rpush lpop rpop lset linsert lrem sadd srem zadd zrem xadd xtrim \
     xdel xsetid xgroup xdelgroup xclaim xdelconsumer xack xnack xcfgset xremember xforget \
-    user library index alias synonyms dictionary";
+    sexpire spersist user library index alias synonyms dictionary";
 
 /// The names of all operations.
 pub(super) fn names() -> Vec<&'static str> {
