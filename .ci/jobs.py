@@ -272,6 +272,12 @@ SOAK = [
         " --minutes 0.33 --restores 10",
         FOR_SOAK,
     ),
+    Job(
+        "journey of a whole Redis",
+        SCENARIO,
+        f"timeout 1200 python3 -B benches/peers/journey.py --programs $PWD/{BIN} --megabytes 70",
+        FOR_SOAK,
+    ),
     *(
         timed(
             f"differential {name}, fresh seeds",
