@@ -771,6 +771,11 @@ pub const CORE_CALM_PERCENTS: [usize; 6] = [150, 110, 80, 70, 60, 50];
 /// One such mistake is forgotten for each time that the fewer cores have sufficed for so long.
 pub const CORE_MISTAKE_NS: u64 = 30_000_000_000;
 
+/// A value of this size holds up every shard of its core, so it keeps all cores active for the
+/// following time. The entries of many small writes are closed before they have this size.
+pub const CORE_LARGE_VALUE_BYTES: usize = 32 << 20;
+pub const CORE_LARGE_VALUE_NS: u64 = 60_000_000_000;
+
 /// A smaller load is not worth waking the coordinator for.
 pub const CORE_LOAD_PERCENT_MIN: u8 = 3;
 

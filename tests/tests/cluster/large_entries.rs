@@ -1,7 +1,7 @@
 //! Tests that a cluster takes the values that a standalone server takes (ADR 124).
 
-use harness::Cluster;
 use harness::site::Site;
+use harness::{Cluster, encode};
 
 /// More than a link queues, and more than may be uncommitted.
 const VALUE_BYTES: usize = 70 << 20;
@@ -43,4 +43,21 @@ fn backup_with_a_large_sketch_is_restored_into_a_cluster() {
     assert_eq!(cluster.ask("CMS.QUERY big a").unwrap().flat(), "5");
     assert_eq!(cluster.ask("GET small").unwrap().flat(), "1");
     cluster.await_equal().unwrap();
+}
+
+#[test]
+fn a_large_value_activates_all_cores_of_each_node_while_it_arrives() {
+    let flags = ["--election-timeout-ms", "3000", "--shards", "2", "--cores-max", "2"];
+    let cluster = Cluster::start_with(3, &flags).unwrap();
+    let leader = cluster.leader().unwrap();
+    let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
+    let command = encode(&["SET", "a", &"v".repeat(VALUE_BYTES)]);
+    let (start, rest) = command.split_at(1 << 20);
+    client.send_raw(start).unwrap();
+    cluster.await_reply(leader, "INFO server", "active_cores:2").unwrap();
+    assert_eq!(cluster.ask("SET b 1").unwrap().flat(), "OK");
+    client.send_raw(rest).unwrap();
+    assert_eq!(client.read().unwrap().flat(), "OK");
+    cluster.await_equal().unwrap();
+    (0..3).for_each(|node| cluster.await_reply(node, "INFO server", "active_cores:2").unwrap());
 }

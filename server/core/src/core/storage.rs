@@ -95,7 +95,7 @@ impl Core {
     }
 
     fn close_one_entry(&mut self, shard: u16) {
-        let Core { context, store, checkpoints, replication, pubsub, .. } = self;
+        let Core { context, store, checkpoints, replication, pubsub, reassignment, .. } = self;
         if store.is_entry_pinned(shard) {
             return;
         }
@@ -107,6 +107,7 @@ impl Core {
         }
         assert!(!replication.split.has_fixed_logs(), "the logs end at a proposed split");
         let (id, index) = (ShardId(shard), Index(shard_data.open_index()));
+        reassignment.note_value(shard_data.effects.len());
         if replication.replicas.is_grouped() {
             if std::mem::take(&mut shard_data.has_messages) {
                 pubsub.log.collect(shard, index.0, &shard_data.effects.payload());

@@ -102,6 +102,7 @@ impl Machine for Core {
         if wanted_bytes > self.context.kept_input_bytes_max() {
             connection.replies.kept.stop();
         }
+        self.reassignment.note_value(wanted_bytes);
         Some((connection.query.lend(wanted_bytes), awaited_bytes))
     }
 
@@ -589,6 +590,7 @@ impl Core {
                 message,
             );
         }
+        self.reassignment.note_value(incoming.awaited_bytes());
         self.replication.links.on_read(incoming);
     }
 }

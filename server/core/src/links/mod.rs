@@ -135,6 +135,11 @@ impl Incoming {
         self.frames += 1;
         Some((self.from, message))
     }
+
+    /// A lower bound on the length of the message that has arrived in part.
+    pub(crate) fn awaited_bytes(&self) -> usize {
+        self.reader.awaited_bytes()
+    }
 }
 
 /// The error for a Redis client that connects to the peer port.

@@ -11,6 +11,8 @@ use super::message::Message;
 pub enum ReassignmentMessage {
     /// To the coordinator: how busy an active core was in its last sample.
     Load { from: u16, load: Load, is_saturated: bool },
+    /// To the coordinator: a core has begun to receive or to log a large value.
+    LargeValue,
     /// To the coordinator, from DEBUG ACTIVE-CORES.
     Wanted(usize),
     /// To all cores. Each answers when it has reached the stage.

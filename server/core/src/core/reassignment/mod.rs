@@ -12,7 +12,9 @@ mod director;
 pub(super) mod state;
 mod switch;
 
-use base::limits::{CORE_LOAD_PERCENT_MIN, CORE_SATURATED_PERCENT, CORE_SATURATED_TURN_NS};
+use base::limits::{
+    CORE_LARGE_VALUE_NS, CORE_LOAD_PERCENT_MIN, CORE_SATURATED_PERCENT, CORE_SATURATED_TURN_NS,
+};
 use base::machine::io::{Input, Load, Machine};
 use base::placement::ActiveCores;
 use demand::Demand;
@@ -47,16 +49,26 @@ pub(super) fn on_load(core: &mut Core, load: Load) {
         && work_ns >= turns.saturating_sub(turns_before) * CORE_SATURATED_TURN_NS;
     let is_saturated = std::mem::replace(&mut state.was_saturated, is_at_limit) && is_at_limit;
     let is_of_interest = context.is_coordinator() || percent >= CORE_LOAD_PERCENT_MIN;
-    if context.config.follows_load() && context.is_active_core() && is_of_interest {
+    let has_large_value = std::mem::take(&mut state.has_large_value);
+    if !context.config.follows_load() {
+        return;
+    }
+    if context.is_active_core() && is_of_interest {
         let load = ReassignmentMessage::Load { from: context.id, load, is_saturated };
         core.deliver(COORDINATOR, load.into());
+    }
+    if has_large_value {
+        core.deliver(COORDINATOR, ReassignmentMessage::LargeValue.into());
     }
 }
 
 /// Whether the node has work that more cores would speed up, although it saturates none: queries
-/// run on all owners at once, and each core has its own reads of cold values in flight.
-fn needs_all_cores(Core { context, cold, .. }: &Core) -> bool {
-    context.settings.catalog.schemas().len() > 0 || cold.wake_ns.is_some()
+/// run on all owners at once, each core has its own reads of cold values in flight, and a large
+/// value holds up only the log of its own core.
+fn needs_all_cores(Core { context, cold, reassignment: state, .. }: &Core) -> bool {
+    context.settings.catalog.schemas().len() > 0
+        || cold.wake_ns.is_some()
+        || context.now.mono_ns < state.large_values_until_ns
 }
 
 /// At the coordinator: begins a change, unless one is under way.
@@ -79,6 +91,13 @@ pub(super) fn on_message(core: &mut Core, message: ReassignmentMessage) {
                 true if needs_all_cores(core) => request(core, total),
                 true if is_saturated => request(core, Demand::grown(count, total)),
                 _ => {}
+            }
+        }
+        ReassignmentMessage::LargeValue => {
+            state.large_values_until_ns = context.now.mono_ns + CORE_LARGE_VALUE_NS;
+            if state.director.demand.may_grow(context.now.mono_ns) {
+                let total = context.config.cores;
+                request(core, total);
             }
         }
         ReassignmentMessage::Wanted(count) => request(core, count),

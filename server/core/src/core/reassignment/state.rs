@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use base::limits::CORE_LARGE_VALUE_BYTES;
 use base::machine::io::Input;
 
 use super::director::Director;
@@ -28,6 +29,10 @@ pub(crate) struct Reassignment {
     /// limit.
     pub(super) sampled: (u64, u64),
     pub(super) was_saturated: bool,
+    /// This core has met a large value since that sample.
+    pub(super) has_large_value: bool,
+    /// At the coordinator: until when large values keep all cores active.
+    pub(super) large_values_until_ns: u64,
     pub(super) director: Director,
 }
 
@@ -36,6 +41,12 @@ impl Reassignment {
     #[inline]
     pub(crate) fn is_due(&self, now_ns: u64) -> bool {
         self.due_ns.is_some_and(|due_ns| now_ns >= due_ns)
+    }
+
+    /// Notes the length of a value that this core receives or logs.
+    #[inline]
+    pub(crate) fn note_value(&mut self, bytes: usize) {
+        self.has_large_value |= bytes >= CORE_LARGE_VALUE_BYTES;
     }
 
     pub(crate) fn awaits_shards(&self) -> bool {
