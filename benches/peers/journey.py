@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import Any
 
 from hits import Client, encode
-from measuring import ANY_CPU, OWN, Section, leader_of, start_nodes
+from measuring import ANY_CPU, Section, leader_of, start_nodes
+from page import OWN
 from servers import Server, await_ready, spawn
 
 SOURCE = "Redis 8.8"

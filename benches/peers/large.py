@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """The latency of small SETs while a cluster of three nodes replicates one large value.
 
-The small SETs go to another shard at a fixed rate. As a control, they go to a standalone server that
-shares only the machine with the cluster. Each line compares them with the same load at rest.
+The small SETs go to another shard at a fixed rate. As a control, they go to a standalone server
+that shares only the machine with the cluster. Each line compares them with the same load at rest.
 """
 
 import argparse
@@ -14,12 +14,13 @@ from pathlib import Path
 from statistics import median
 
 from hits import encode
-from measuring import ANY_CPU, OWN, Section, leader_of, start_nodes
+from measuring import ANY_CPU, Section, leader_of, start_nodes
+from page import OWN
 from servers import Server
 
 # The keys `a` and `b` are on different shards.
 LARGE_KEY, SMALL_LOAD = b"a", "--command 'SET {b}<key> <value>' --no-load -c 50 --rate 2000"
-LAYOUTS = {"one core": "--cores 1 --shards 2", "two cores": "--cores 2"}
+LAYOUTS = {"one core": "--cores 1 --shards 2", "default": "", "two cores": "--cores 2"}
 ROUNDS = 5
 
 
