@@ -17,7 +17,8 @@
 //! | 10 | requests that a leader log a damaged value again; subscribers follow a hand-over |
 //! | 11 | notices of long turns; LOADING; removals of ranges; logged cuts of spread leaders |
 //! | 12 | the password for copies; deletions of missing keys; logged messages; fences |
-//! | | arrays; vector sets; databases above 15, and databases that are closed one by one |
+//! | | arrays; vector sets; sets with deadlines |
+//! | | databases above 15, and databases that are closed one by one |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.

@@ -15,6 +15,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::keyspace::expiring::{Expirable, update_either};
 use crate::keyspace::{Missing, Space};
 use crate::reply::Reply;
+use crate::types::MEMBER_DEADLINES_VERSION;
 use crate::value::{Hash, LiveFields, LiveMembers, Set};
 
 /// The reply codes for a part.
@@ -252,7 +253,9 @@ impl Action {
 
     fn check_version(self, space: &mut Space<'_>, parts: Parts, key: &[u8]) -> CommandResult {
         match (self, parts) {
-            (Action::Expire(_), Parts::Members) => space.check_member_deadlines(key),
+            (Action::Expire(_), Parts::Members) => {
+                space.require_version(key, MEMBER_DEADLINES_VERSION)
+            }
             _ => Ok(()),
         }
     }

@@ -40,9 +40,6 @@ pub fn restore(call: &mut Call<'_, '_>) -> CommandResult {
     };
     call.bound.admit(args.at(3).len() / crate::limits::ELEMENT_BYTES_USUAL)?;
     let value = read_payload(call, args.at(3))?;
-    if let Value::ExpiringSet(_) = value {
-        call.space.check_member_deadlines(key)?;
-    }
     call.space.check_room_for(key, value.view())?;
     call.space.put(key, value, expires_at_ms);
     if let Some(usage) = usage {

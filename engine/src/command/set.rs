@@ -9,6 +9,7 @@ use crate::error::{CommandError, CommandResult, NOT_POSITIVE, SYNTAX};
 use crate::keyspace::expiring::{out_of_line, update_either};
 use crate::keyspace::{Missing, Space, Update};
 use crate::reply::Reply;
+use crate::types::MEMBER_DEADLINES_VERSION;
 use crate::value::set::Member;
 use crate::value::{LiveMembers, Set};
 
@@ -78,7 +79,7 @@ pub fn smove(call: &mut Call<'_, '_>) -> CommandResult {
     let replaced_ms = call.space.set(to)?.and_then(|set| set.deadline_ms(member));
     if found && from != to {
         if deadline_ms.is_some() {
-            call.space.check_member_deadlines(to)?;
+            call.space.require_version(to, MEMBER_DEADLINES_VERSION)?;
         }
         update_either!(Set, call.space, from, Missing::Skip, [], |set| set.remove(member))?;
         update_either!(Set, call.space, to, Missing::Create, [member], |set| set.add(member))?;

@@ -1,11 +1,9 @@
 //! Mutators of sets.
 
 use super::entry::{Value, ValueMut};
-use super::space::Space;
 use super::undo_log::Part;
 use super::update::{Collection, Update};
 use crate::effect::Kind;
-use crate::error::{CommandError, CommandResult};
 use crate::value::Set;
 
 impl Collection for Set {
@@ -63,16 +61,5 @@ impl Update<'_, Set> {
             self.emit(Kind::SetRemove, |a| a.bytes(member));
         }
         removed
-    }
-}
-
-impl Space<'_> {
-    /// Fails unless the cluster's version lets members of this key have deadlines.
-    pub(crate) fn check_member_deadlines(&mut self, key: &[u8]) -> CommandResult {
-        const TOO_OLD: CommandError = CommandError::new(
-            "ERR members that expire need cluster version 12: upgrade all nodes, and run \
-             quoring-ctl raise-version",
-        );
-        if self.shards.of_key(key).0.cluster_version >= 12 { Ok(()) } else { Err(TOO_OLD) }
     }
 }

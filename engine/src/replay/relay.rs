@@ -79,6 +79,11 @@ pub fn required_version(payload: &[u8]) -> u16 {
             | Change::Put { image: &[image::EXTENSION, id, ..], .. } => {
                 ValueType::by_id(id).map(ValueType::cluster_version)
             }
+            Change::SetExpire { .. }
+            | Change::SetPersist(_)
+            | Change::Put { image: &[image::EXPIRING_SET, ..], .. } => {
+                Some(types::MEMBER_DEADLINES_VERSION)
+            }
             _ => None,
         };
         of_type.max(databases::is_needed_by(&effect).then_some(databases::CLUSTER_VERSION))

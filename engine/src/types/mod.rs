@@ -45,6 +45,8 @@ pub static TYPES: &[&ValueType] = &[
 /// The types from this id on are not in the previous release, and need this cluster version.
 const FIRST_UNRELEASED_ID: u8 = 9;
 const UNRELEASED_VERSION: u16 = 12;
+/// The cluster version from which the members of a set may have deadlines.
+pub(crate) const MEMBER_DEADLINES_VERSION: u16 = 12;
 
 /// The edits that rebuild a value. The iterator owns a snapshot.
 pub type Edits = Box<dyn Iterator<Item = Vec<u8>> + Send>;

@@ -76,7 +76,11 @@ impl<'a> ValueRef<'a> {
 
     /// The least cluster version in which the value may be logged.
     pub(crate) fn cluster_version(self) -> u16 {
-        if let ValueRef::Extension(value) = self { value.kind().cluster_version() } else { 1 }
+        match self {
+            ValueRef::Extension(value) => value.kind().cluster_version(),
+            ValueRef::ExpiringSet(_) => super::MEMBER_DEADLINES_VERSION,
+            _ => 1,
+        }
     }
 
     /// Redis has these in a type of its own, although they are an extension type here.

@@ -136,14 +136,23 @@ fn spread_standby_with_a_temporary_index_is_not_promoted() {
 }
 
 #[test]
-fn standby_waits_before_data_of_a_higher_cluster_version_and_loses_nothing() {
+fn standby_waits_before_an_array_and_loses_nothing() {
+    check_wait_for_a_higher_cluster_version("ARSET new 7 element");
+}
+
+#[test]
+fn standby_waits_before_a_member_that_expires_and_loses_nothing() {
+    check_wait_for_a_higher_cluster_version("SADDEX new EX 9000 MEMBERS 1 member");
+}
+
+fn check_wait_for_a_higher_cluster_version(write: &str) {
     let site = Site::new().unwrap();
     let primary = archived(&site, "east", "--archive @a --shards 4");
     ask(&primary, "MSET k 1 x 2");
     let flags = site.expand("--standby-of @a --archive-every 200ms");
     let cluster = Cluster::start_at_version(11, &Vec::from_iter(flags.split(' '))).unwrap();
     leader_of(&cluster);
-    ask(&primary, "ARSET array 7 element");
+    ask(&primary, write);
     ask(&primary, "SET later 1");
     let is_waiting = |server: &&Server| {
         ask(server, "INFO standby").contains("version 12, and the standby has version 11")
@@ -155,7 +164,7 @@ fn standby_waits_before_data_of_a_higher_cluster_version_and_loses_nothing() {
             None => assert!(began.elapsed() < Duration::from_secs(60), "it never waits"),
         }
     };
-    assert_eq!(ask(standby, "EXISTS array"), "0");
+    assert_eq!(ask(standby, "EXISTS new"), "0");
     wait(standby, "NODES RAISE-VERSION", "OK");
     await_equal(standby, &primary);
     assert!(ask(standby, "INFO standby").contains("standby_mismatches:0"));

@@ -388,7 +388,7 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
             Plan { nodes: 3, shards: 3, only: Some(Trouble::Partition), ..base }
         }
         _ if OF_STANDBYS.contains(&fault) => Plan { nodes: 3, shards: 3, forgetful: false, ..base },
-        // Only fields of hashes expire.
+        // Only fields of hashes and members of sets expire.
         Fault::ExpiryUnlogged => Plan { tallies: true, ..killed },
         Fault::JsonEditUnlogged
         | Fault::BloomEditUnlogged
