@@ -13,7 +13,7 @@
 //! - `expiry`: expiry of keys. [`timers`]: expiry inside values.
 //! - `databases`: those in use. `key_table`: the keys of one. `split`: splitting a shard.
 //! - `counts`: the cache of PFCOUNT. `lead_history`: the shards that a SCAN must cover.
-//! - [`digest`], [`rebuild`]: DEBUG DIGEST and DEBUG RELOAD.
+//! - [`digest`], [`rebuild`]: DEBUG DIGEST and DEBUG RELOAD. [`sizes`]: INFO keysizes.
 //! - [`touched`], [`watched`], [`waiters`], [`notices`]: tracking and notification of changes.
 
 pub mod access;
@@ -42,6 +42,7 @@ pub mod set;
 pub mod shard;
 mod shard_bits;
 pub mod shards;
+pub mod sizes;
 pub mod space;
 mod split;
 pub mod stream;

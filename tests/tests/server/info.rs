@@ -123,3 +123,29 @@ fn redis_conf_may_quote_its_first_name_and_cancel_replicaof() {
         assert!(said.contains(says), "{said}");
     }
 }
+
+/// The lines are those of Redis 8.8 for the same keys.
+#[test]
+fn keysizes_counts_the_keys_of_all_shards_by_type_and_size() {
+    harness::cases::with_cores(&["--shards", "4"], |server| {
+        let client = &mut server.client().unwrap();
+        let fill = "for i = 1, 9000 do redis.call('SET', 'k' .. i, 'sixteen letters.') end";
+        client.send(&["EVAL", fill, "0"]).and_then(|()| client.read()).unwrap();
+        harness::cases::converse(
+            client,
+            "SET b 12345; SETRANGE c 3000 x; RPUSH l 1 2 3; SADDEX s EX 99 MEMBERS 1 a; \
+             XADD x * a b; SELECT 7; ZADD z 1 a; HSET h a b c d",
+        );
+        client.send(&["SET", "empty", ""]).and_then(|()| client.read()).unwrap();
+        let expected = "# Keysizes\r\ndb0_distrib_strings_sizes:4=1,16=9000,2K=1\r\n\
+                        db0_distrib_lists_items:2=1\r\ndb0_distrib_sets_items:1=1\r\n\
+                        db7_distrib_strings_sizes:0=1\r\ndb7_distrib_zsets_items:1=1\r\n\
+                        db7_distrib_hashes_items:2=1\r\n";
+        assert_eq!(client.run("INFO keysizes").unwrap().flat(), expected);
+        assert!(client.run("INFO all").unwrap().flat().ends_with(expected));
+        client.run("FLUSHDB").unwrap();
+        assert!(!client.run("INFO keysizes").unwrap().flat().contains("db7"));
+        client.run("RPUSH l 1").unwrap();
+        client.await_reply("INFO all", "db7_distrib_lists_items:1=1").unwrap();
+    });
+}

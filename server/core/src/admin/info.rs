@@ -48,10 +48,12 @@ const SECTIONS: &[&str] = &[
     "latencystats",
     "cluster",
     "keyspace",
+    "keysizes",
 ];
 
 /// Sections shown only when requested by name, or with `all` or `everything`.
-const NON_DEFAULT_SECTIONS: &[&str] = &["search", "stages", "commandstats", "latencystats"];
+const NON_DEFAULT_SECTIONS: &[&str] =
+    &["search", "stages", "commandstats", "latencystats", "keysizes"];
 
 /// The clock of Redis's LRU has seconds in 24 bits.
 const LRU_CLOCK_MAX: i64 = (1 << 24) - 1;
@@ -76,10 +78,14 @@ pub(crate) fn info(
         true => PresentedRole::Replica,
         false => PresentedRole::of(&context.config.discovery, &connection.library_name, args),
     };
-    fan_outs.ask(
-        CoreRequest::Snapshot,
-        ReplyKind::Info { sections: requested_sections(args), is_at_core_port, role },
-    );
+    let sections = requested_sections(args);
+    let request = match sections.iter().any(|section| section == "keysizes") {
+        true => CoreRequest::SnapshotWithSizes {
+            waits: (1..args.len()).any(|at| args.is(at, "keysizes")),
+        },
+        false => CoreRequest::Snapshot,
+    };
+    fan_outs.ask(request, ReplyKind::Info { sections, is_at_core_port, role });
 }
 
 pub(crate) fn requested_sections(args: Args<'_>) -> Vec<String> {
@@ -97,11 +103,11 @@ pub(crate) fn requested_sections(args: Args<'_>) -> Vec<String> {
         .collect()
 }
 
-/// The sections for the metrics port. The fields of `hotkeys` are not valid metric names.
+/// The sections for the metrics port. The fields of `hotkeys` and `keysizes` are not metrics.
 pub(crate) fn metrics_sections() -> Vec<String> {
     SECTIONS
         .iter()
-        .filter(|section| **section != "hotkeys")
+        .filter(|section| !["hotkeys", "keysizes"].contains(section))
         .map(|section| (*section).to_owned())
         .collect()
 }
@@ -166,6 +172,7 @@ pub(crate) fn info_text(
             "latencystats" => {
                 info_latencystats(&totals.histograms, &context.config.latency_percentiles)
             }
+            "keysizes" => totals.key_sizes.info(),
             _ => info_keyspace(totals),
         })
         .collect();

@@ -53,6 +53,7 @@ use crate::long_jobs::LongJobs;
 use crate::mesh::lead::FailoverRequest;
 use crate::mesh::members::MembershipChange;
 use crate::mesh::routing::fan_out::Requester;
+use crate::metrics::key_sizes::SizeCensus;
 use crate::pubsub::Pubsub;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
@@ -95,6 +96,7 @@ pub struct Core {
     pub(crate) standby: Standby,
     /// Requests to all cores that await responses.
     pub(crate) fan_outs: FanOuts,
+    pub(crate) size_census: SizeCensus,
     pub(crate) deposition: Option<Box<Deposition>>,
     reassignment: reassignment::state::Reassignment,
 }
@@ -173,6 +175,7 @@ impl Core {
             cold: ColdValues::new(),
             standby,
             fan_outs: FanOuts::default(),
+            size_census: SizeCensus::default(),
             deposition: None,
             reassignment: Default::default(),
         }

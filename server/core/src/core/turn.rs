@@ -334,6 +334,9 @@ impl Core {
         {
             self.send_response(requester, response);
         }
+        if self.size_census.is_active {
+            self.count_key_sizes();
+        }
         if self.scripts.is_active || self.jobs.is_active {
             self.drive_jobs();
         }

@@ -77,6 +77,7 @@ impl Core {
                 "housekeeping"
             }
             () if !clients.listings.is_empty() => "CLIENT LIST",
+            () if self.size_census.wants_turn => "INFO keysizes",
             () if replication.handover.wants_turn() => "hand-over",
             () => return None,
         })

@@ -84,6 +84,7 @@ impl Core {
             client_bytes: self.clients.connections.bytes() as u64,
             log_bytes: effect_bytes + store.log.as_ref().map_or(0, |log| log.queued_bytes() as u64),
             table_bytes,
+            key_sizes: Default::default(),
             checkpoints: CheckpointStats {
                 refused_for: replication.membership.log_shortage(store),
                 disk_hangs: replication.membership.is_disk_hanging(),
@@ -146,6 +147,20 @@ impl Core {
         self.context.reset_turn_times();
         self.store.shards.reset_stats();
         self.store.away.summaries.iter_mut().for_each(|summary| summary.stats.reset());
+    }
+
+    /// Takes a slice of the count for INFO keysizes.
+    #[cold]
+    pub(crate) fn count_key_sizes(&mut self) {
+        for requester in self.size_census.advance(&self.context, &self.store) {
+            let response = self.snapshot_with_sizes();
+            self.send_response(requester, response);
+        }
+    }
+
+    pub(crate) fn snapshot_with_sizes(&mut self) -> CoreResponse {
+        let key_sizes = self.size_census.latest(&self.context);
+        CoreResponse::Snapshot(Box::new(Snapshot { key_sizes, ..self.stats_snapshot() }))
     }
 
     /// This core's statistics, with those that the script has collected from the other cores.

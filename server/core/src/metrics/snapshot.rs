@@ -35,6 +35,8 @@ pub struct Snapshot {
     /// Keys in the tracking tables, and pairs of a key and a reader.
     pub tracked: (usize, usize),
     pub databases: KeyCounts,
+    /// Empty unless the request has asked for them.
+    pub key_sizes: engine::keyspace::sizes::KeySizes,
     pub log_records: u64,
     pub log_durable: u64,
     /// Bytes of log writes begun, and of the effects (encoded key changes) in them.
@@ -114,6 +116,7 @@ impl Snapshot {
     pub fn add(&mut self, other: &Snapshot) {
         self.counters.merge(&other.counters);
         self.errors.add(&other.errors);
+        self.key_sizes.add(&other.key_sizes);
         for (sum, addend) in self.per_second.0.iter_mut().zip(other.per_second.0) {
             *sum += addend;
         }

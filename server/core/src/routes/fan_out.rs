@@ -211,6 +211,14 @@ impl Core {
         match request {
             _ if self.client_moves.defer(requester, request) => CoreResponse::Later,
             CoreRequest::Snapshot => CoreResponse::Snapshot(Box::new(self.stats_snapshot())),
+            CoreRequest::SnapshotWithSizes { waits: true } => {
+                self.size_census.request(requester);
+                CoreResponse::Later
+            }
+            CoreRequest::SnapshotWithSizes { waits: false } => {
+                self.size_census.refresh(context, &self.store);
+                self.snapshot_with_sizes()
+            }
             CoreRequest::Clients(filter) => {
                 list_clients(context, &mut self.clients, requester, caller.as_deref(), filter)
             }

@@ -39,6 +39,10 @@ pub struct CheckpointUpload {
 pub enum CoreRequest {
     /// The core's statistics, for INFO and metrics.
     Snapshot,
+    /// The same with the sizes of its keys, which are counted anew if `waits`.
+    SnapshotWithSizes {
+        waits: bool,
+    },
     ResetStats,
     Clients(ClientFilter),
     KillClients(ClientFilter),
