@@ -6,6 +6,7 @@ use crate::limits::{
     UNCHECKED_BYTES_MAX,
 };
 use crate::value::limits::EncodingLimits;
+pub use crate::value::stream::IdempotenceBounds;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -98,23 +99,6 @@ impl Settings {
         let is_due = after >= UNCHECKED_BYTES_MAX
             && after / UNCHECKED_BYTES_MAX > before / UNCHECKED_BYTES_MAX;
         if is_due && !(self.can_spare)(after) { Err(CommandError::new(NO_MEMORY)) } else { Ok(()) }
-    }
-}
-
-/// How long, and how many for each producer, a stream keeps idempotent ids.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IdempotenceBounds {
-    pub duration_s: u64,
-    pub len_max: u64,
-}
-
-impl IdempotenceBounds {
-    pub const MAX: IdempotenceBounds = IdempotenceBounds { duration_s: 86_400, len_max: 10_000 };
-}
-
-impl Default for IdempotenceBounds {
-    fn default() -> IdempotenceBounds {
-        IdempotenceBounds { duration_s: 100, len_max: 100 }
     }
 }
 

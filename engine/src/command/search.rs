@@ -56,7 +56,7 @@ pub fn deletes_documents(spec: &CommandSpec, args: Args<'_>) -> bool {
     spec.name == "ft.dropindex" && args.len() == 3 && args.is(2, "dd")
 }
 
-/// The options of FT.CONFIG that are settings of the server, with their names there and their values.
+/// The options of FT.CONFIG that are settings of the server, with their names and ranges.
 const CONFIG_SETTINGS: [(&str, &str, RangeInclusive<i64>); 4] = [
     ("DEFAULT_DIALECT", "search-default-dialect", 1..=4),
     ("TIMEOUT", "search-timeout", 0..=i64::MAX),
@@ -242,7 +242,8 @@ pub fn explain(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Reports Redis's settings. A SET comes here unless it has a [`changed_setting`], or from a script.
+/// Reports Redis's settings. A SET comes here from a script, or if it lacks a
+/// [`changed_setting`].
 pub fn config(call: &mut Call<'_, '_>) -> CommandResult {
     let (args, search) = (call.args, call.space.settings.search);
     let mut all = vec![

@@ -5,9 +5,8 @@ use super::walk::{Item, walk};
 use super::{Encoding, Result, require};
 use crate::hash::Hasher64;
 use crate::keyspace::Value;
-use crate::keyspace::expiring::Expirable;
 use crate::number::parse_i64;
-use crate::value::expiring::Expiring;
+use crate::value::expiring::{Expiring, Named};
 use crate::value::limits::EncodingLimits;
 use crate::value::list::End;
 use crate::value::stream::Edit;
@@ -34,23 +33,27 @@ pub fn build(
     })?;
     match value {
         _ if deadlines.is_empty() => Ok(value),
-        Some(Value::Hash(fields)) => with_deadlines(fields, deadlines, limits, hasher).map(Some),
-        Some(Value::Set(members)) => with_deadlines(members, deadlines, limits, hasher).map(Some),
+        Some(Value::Hash(fields)) => {
+            Ok(Some(Value::ExpiringHash(with_deadlines(fields, deadlines, limits, hasher)?)))
+        }
+        Some(Value::Set(members)) => {
+            Ok(Some(Value::ExpiringSet(with_deadlines(members, deadlines, limits, hasher)?)))
+        }
         value => Ok(value),
     }
 }
 
-fn with_deadlines<C: Expirable>(
+fn with_deadlines<C: Named>(
     plain: C,
     deadlines: Vec<(Vec<u8>, i64)>,
     limits: &EncodingLimits,
     hasher: &Hasher64,
-) -> Result<Value> {
+) -> Result<Box<Expiring<C>>> {
     let mut value = Expiring::new(plain);
     for (name, at_ms) in deadlines {
         require(value.set_deadline(&name, at_ms, limits, hasher), "deadline of a field or member")?;
     }
-    Ok(C::wrap(value))
+    Ok(Box::new(value))
 }
 
 fn begin(first: Item<'_>) -> Value {

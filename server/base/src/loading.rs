@@ -21,7 +21,7 @@ pub fn unfinished_work(records: &Records, awaits_restore: bool) -> Option<&[u8]>
     stored.or(initial).filter(|work| !work.is_empty())
 }
 
-/// The numbered databases that an import or a migration is filling, each with the name of that work.
+/// The databases that an import or a migration is filling, each with the name of that work.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClosedDatabases(pub BTreeMap<u16, String>);
 

@@ -296,7 +296,7 @@ fn count_keys(shard: &Shard) -> usize {
     shard.key_count() as usize
 }
 
-/// The databases that the keys need. A directory that `import --dir` has made has no record of that.
+/// The databases that the keys need. A directory from `import --dir` has no record of that.
 fn databases_in_use(shard: &Shard) -> usize {
     let used = shard.databases().filter(|(_, database)| !database.is_empty());
     used.last().map_or(0, |(db, _)| usize::from(db) + 1)

@@ -20,8 +20,10 @@ fn the_count_only_rises_and_outlasts_a_lower_setting() {
         &server,
         &format!(
             "SELECT 39 => OK; SET saved 1; SELECT 40 => {OUT_OF_RANGE}; SAVE => OK; \
-             CONFIG SET databases 39 => {failed} there are 40 databases, and that cannot be lowered; \
-             CONFIG SET databases 65537 => {failed} argument must be between 1 and 65536 inclusive; \
+             CONFIG SET databases 39 => {failed} there are 40 databases, \
+             and that cannot be lowered; \
+             CONFIG SET databases 65537 => {failed} argument must be \
+             between 1 and 65536 inclusive; \
              CONFIG SET databases 65536 => OK; CONFIG RESET databases => OK; \
              SELECT 65535 => OK; SET logged 1; SCAN 0 COUNT 100 => 0 logged"
         ),

@@ -62,7 +62,8 @@ impl DatabaseMap {
         }
         ensure!(
             info.possible_database_count() == DATABASES_MAX,
-            "--map-db needs cluster version 12: upgrade the target, or see quoring-ctl raise-version"
+            "--map-db needs cluster version 12: upgrade the target, or see \
+             quoring-ctl raise-version"
         );
         let count = usize::from(**last) + 1;
         ensure!(

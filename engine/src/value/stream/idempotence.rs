@@ -8,8 +8,24 @@ use super::edit::Edit;
 use super::id::Id;
 use super::sorted::{Item, Sorted, arc_bytes};
 use crate::defrag::relocate_fields;
-use crate::settings::IdempotenceBounds;
 use crate::table::alloc_size;
+
+/// How long, and how many for each producer, a stream keeps idempotent ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdempotenceBounds {
+    pub duration_s: u64,
+    pub len_max: u64,
+}
+
+impl IdempotenceBounds {
+    pub const MAX: IdempotenceBounds = IdempotenceBounds { duration_s: 86_400, len_max: 10_000 };
+}
+
+impl Default for IdempotenceBounds {
+    fn default() -> IdempotenceBounds {
+        IdempotenceBounds { duration_s: 100, len_max: 100 }
+    }
+}
 
 #[derive(Clone)]
 pub(crate) struct Idempotence {

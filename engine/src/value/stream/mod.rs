@@ -20,6 +20,7 @@ pub(crate) use group::Consumer;
 pub use group::{Group, Pending, UNKNOWN};
 pub use id::Id;
 pub(crate) use idempotence::Idempotence;
+pub use idempotence::IdempotenceBounds;
 use node::Node;
 pub(crate) use node::StreamEntry;
 pub use sequence::{Delivery, Element, Ids, Sequence, Word, Words, pack};
