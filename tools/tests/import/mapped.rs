@@ -74,7 +74,8 @@ fn two_sources_move_into_one_cluster_beside_its_data() {
         &format!(
             "AUTH app8 secret => OK; GET own => {denied}; SELECT 300 => {denied}; \
              SELECT 8 => OK; FCALL one 0 => 1; FLUSHALL => {denied}; \
-             CONFIG GET dir => NOPERM User app8 has no permissions to run the 'config|get' command; \
+             CONFIG GET dir => NOPERM User app8 has no permissions \
+             to run the 'config|get' command; \
              FUNCTION FLUSH => NOPERM User app8 has no permissions \
              to run the 'function|flush' command"
         ),

@@ -30,6 +30,7 @@ pub mod graph;
 pub mod hello;
 pub mod hotkeys;
 pub mod info;
+pub(crate) mod key_sizes;
 pub mod latency;
 pub mod login;
 pub(crate) mod lolwut;

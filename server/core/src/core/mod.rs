@@ -39,6 +39,7 @@ use replication::release::ReleaseTracker;
 use replication::version::Version;
 use view::Inspection;
 
+use crate::admin::key_sizes::SizeCensus;
 use crate::checkpoint::Checkpoints;
 use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
@@ -53,7 +54,6 @@ use crate::long_jobs::LongJobs;
 use crate::mesh::lead::FailoverRequest;
 use crate::mesh::members::MembershipChange;
 use crate::mesh::routing::fan_out::Requester;
-use crate::metrics::key_sizes::SizeCensus;
 use crate::pubsub::Pubsub;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;

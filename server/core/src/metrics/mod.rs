@@ -20,7 +20,6 @@ pub mod events;
 pub mod groups;
 pub mod histogram;
 pub mod hotkeys;
-pub(crate) mod key_sizes;
 pub mod measure;
 pub(crate) mod memory_stats;
 pub mod probe;
