@@ -3,7 +3,7 @@
 //! - [`counters`]: the table of counters. [`snapshot`]: all statistics at one moment.
 //! - [`rates`], [`calls`], [`errors`], [`turns`], [`groups`], [`checkpoints`]: further figures.
 //! - [`measure`]: timing, for [`slowlog`], [`events`] and [`histogram`]. [`redact`]: secrets.
-//! - [`hotkeys`]: time and traffic by key. `key_sizes`: the count for INFO keysizes.
+//! - [`hotkeys`]: time and traffic by key.
 //! - [`stages`]: write latency by stage. [`stage_times`]: its histograms.
 //! - [`memory_stats`]: memory, as INFO and MEMORY show it.
 //! - For the metrics port: [`probe`] queries a core, [`prometheus`] converts INFO, and
