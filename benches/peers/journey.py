@@ -41,7 +41,8 @@ CHANGES = {
     "array": ["ARSET @ # a #", "ARSET @ #000000# far", "ARINSERT @ #", "ARDELRANGE @ # 500"],
     "ring": ["ARRING @ 5 # a#"],
     "vectors": ["VADD @ VALUES 3 # 0.# -# e# NOQUANT SETATTR [#]", "VREM @ e#"],
-    "quantized": ["VADD @ VALUES 3 # 0.# -# e# Q8"],
+    # Redis does not replicate the change of an existing element.
+    "quantized": ["VADD @ VALUES 3 # 0.# -# e# Q8", "VADD @ VALUES 3 # 7 -1 again Q8"],
     "bits": ["VADD @ VALUES 3 # 0.# -# e# BIN"],
 }
 

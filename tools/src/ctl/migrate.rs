@@ -3,12 +3,13 @@
 //! One thread writes to the target, for all shards of the source in turn.
 //!
 //! - `options`: the flags. `shard`: the source's primaries. `feed`: a way to follow one.
-//! - `psync`, with `receiver`: as a replica. `scan`, with `events`: as a client.
+//! - `psync`, with `receiver`: as a replica. `scan`, with `events` and `dumps`: as a client.
 //! - `survey`: the unsupported keys of a source without a snapshot.
 //! - `indexes`, with `definition`: search indexes. `settings`: those that applications notice.
 //! - `users`: for a target that is in use.
 
 mod definition;
+mod dumps;
 mod events;
 mod feed;
 mod indexes;
@@ -29,7 +30,7 @@ use engine::rdb_file::reader::Record;
 use feed::Feed;
 use indexes::Indexes;
 pub use options::Options;
-use psync::Psync;
+use psync::{Psync, VectorAdditions};
 use scan::Scan;
 use shard::Shard;
 use survey::{require_supported, require_waiver};
@@ -283,11 +284,14 @@ impl<W: Write> Migration<'_, W> {
             )
         };
         let mut refused_count = 0;
+        let count = |shard: &mut Shard| VectorAdditions::watch(shard).context(shard.name());
+        let additions = self.shards.iter_mut().map(count).collect::<Result<Vec<_>>>()?;
         // All shards send their snapshots at once.
-        for (shard, spool) in Vec::from_iter(self.shards.iter().map(receive)) {
+        let spools = Vec::from_iter(self.shards.iter().map(receive));
+        for ((shard, spool), additions) in spools.into_iter().zip(additions) {
             let target = (target_support(self.options, replay)?, self.options.skip_unsupported);
             let name = shard.name();
-            let mut feed = Psync::new(shard, spool, target, !self.options.no_pause);
+            let mut feed = Psync::new(shard, spool, additions, target, !self.options.no_pause);
             refused_count += loop {
                 if let Some(count) = feed.check_snapshot(replay).with_context(|| name.clone())? {
                     break count;

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use anyhow::{Context, Result};
 use engine::command::keys::key_positions;
 use engine::rdb_file::reader::Record;
+use engine::types::vector_set;
 
+use super::dumps::{Dumper, first_cursors};
 use super::feed::{Feed, lock};
 use super::receiver::Spool;
 use super::shard::{self, Shard};
@@ -21,9 +23,34 @@ use crate::ctl::status::bytes;
 
 const STEP_BYTES: usize = 1 << 20;
 
+const FOR_VECTOR_SETS: &str = "copying vector sets, which needs +select +scan +dump +pexpiretime";
+
+/// The source's count of VADD. Redis replicates no VADD that changes an existing element, so the
+/// cut-over copies all vector sets again if the count has changed.
+#[derive(PartialEq, Eq)]
+pub(super) struct VectorAdditions(Option<String>);
+
+impl VectorAdditions {
+    /// Call before the snapshot. A right that the cut-over will lack may already show here.
+    pub(super) fn watch(shard: &mut Shard) -> Result<VectorAdditions> {
+        let mut link = shard.connect()?;
+        let additions = VectorAdditions::read(&mut link)?;
+        if additions.0.is_some() {
+            first_cursors(&mut link).context(FOR_VECTOR_SETS)?;
+        }
+        Ok(additions)
+    }
+
+    fn read(link: &mut Link) -> Result<VectorAdditions> {
+        let stats = shard::info(link, "commandstats")?;
+        Ok(VectorAdditions(stats.text("cmdstat_VADD").ok().map(String::from)))
+    }
+}
+
 pub(super) struct Psync {
     shard: Shard,
     spool: Arc<Mutex<Spool>>,
+    additions: VectorAdditions,
     support: Support,
     skips_unsupported: bool,
     sequence: Sequence,
@@ -42,12 +69,14 @@ impl Psync {
     pub(super) fn new(
         shard: Shard,
         spool: Arc<Mutex<Spool>>,
+        additions: VectorAdditions,
         (support, skips_unsupported): (Support, bool),
         counts_deletions: bool,
     ) -> Psync {
         Psync {
             shard,
             spool,
+            additions,
             support,
             skips_unsupported,
             sequence: Sequence::default(),
@@ -166,6 +195,14 @@ impl Feed for Psync {
 
     fn take_alias_candidates(&mut self) -> Option<BTreeSet<Vec<u8>>> {
         Some(std::mem::take(&mut self.alias_candidates))
+    }
+
+    fn complete(&mut self, replay: &mut Replay) -> Result<()> {
+        let mut link = self.shard.connect()?;
+        if VectorAdditions::read(&mut link)? == self.additions {
+            return Ok(());
+        }
+        Dumper::new(link)?.copy_all(&vector_set::TYPE, &self.shard, replay).context(FOR_VECTOR_SETS)
     }
 }
 

@@ -4,25 +4,23 @@
 //! lost subscription does. So does CONFIG SET, which may have turned events off for a while.
 //! Streams, for their groups, most extension types and libraries are copied at the cut-over.
 
-use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use engine::rdb;
+use engine::command::table::of_group;
 use engine::rdb_file::reader::Record;
-use engine::types::{TYPES, ValueType};
+use engine::types::TYPES;
 
+use super::dumps::{Dumper, STEP_KEYS, first_cursors};
 use super::events::{self, Events, Name};
 use super::feed::{Feed, lock};
 use super::shard::{self, Outage, SOURCE_RESTARTED, Shard};
-use crate::ctl::access::{SCAN_PROBE, require_visible};
-use crate::ctl::client::{Link, Value, encode};
+use super::survey::has_run;
+use crate::ctl::client::Link;
 use crate::ctl::import::replay::Replay;
 use crate::ctl::import::source::Entry;
 
-/// The source holds the payloads of this many keys at once.
-const STEP_KEYS: usize = 128;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The extension types whose modules announce every change.
@@ -42,28 +40,22 @@ pub(super) struct Scan {
 
 /// The copy under one subscription.
 struct Pass {
-    link: Link,
+    source: Dumper,
     events: Arc<Mutex<Events>>,
-    /// The source predates Redis 7, which added PEXPIRETIME and libraries.
-    is_before_redis_7: bool,
     flushes: Vec<String>,
     checked_at: Instant,
-    /// The databases that are still to be scanned, with their cursors.
-    unscanned: Vec<(usize, String)>,
     queue: Vec<Name>,
     /// `Events::acked_ping` when the queue was last filled with changed keys.
     queued_ping: i64,
     /// The same for the last queue that was fully copied.
     copied_ping: i64,
-    streams: HashSet<Name>,
-    copied_count: u64,
 }
 
 impl Scan {
     pub(super) fn start(mut shard: Shard, trusts_events: bool) -> Result<Scan> {
         let mut pass = Pass::begin(&mut shard, trusts_events).context(shard.name())?;
         events::prove_hidden_setting(&mut shard).context(shard.name())?;
-        let [seconds, _] = pass.link.ask(&["TIME"])?.pair()?;
+        let [seconds, _] = pass.source.link.ask(&["TIME"])?.pair()?;
         let (outage, subscribed_at_s) = (Outage::default(), seconds.number()?);
         let pass = Some(pass);
         Ok(Scan { shard, trusts_events, outage, pass, earlier_write_count: 0, subscribed_at_s })
@@ -74,9 +66,9 @@ impl Scan {
         if let (Some(pass), Record::Key { name, encoding, .. }) = (&mut self.pass, &entry.record)
             && self.shard.owns(name)
         {
-            pass.unscanned.clear();
+            pass.source.unscanned.clear();
             if encoding.is_stream() {
-                pass.streams.insert((entry.database as usize, name.to_vec()));
+                pass.source.streams.insert((entry.database as usize, name.to_vec()));
             }
         }
     }
@@ -104,8 +96,8 @@ impl Scan {
         }
         let names = pass.queue.split_off(pass.queue.len().saturating_sub(STEP_KEYS));
         names.iter().try_for_each(|(_, key)| self.shard.check_key(key))?;
-        pass.transfer(&names, replay)?;
-        Ok(!names.is_empty() || !pass.unscanned.is_empty())
+        pass.source.transfer(&names, replay)?;
+        Ok(!names.is_empty() || !pass.source.unscanned.is_empty())
     }
 }
 
@@ -122,7 +114,7 @@ impl Feed for Scan {
         if self.follows() {
             format!("lag {} keys", pass.queue.len() + lock(&pass.events).changed.len())
         } else {
-            format!("{} keys scanned", pass.copied_count)
+            format!("{} keys scanned", pass.source.copied_count)
         }
     }
 
@@ -151,14 +143,15 @@ impl Feed for Scan {
 
     fn complete(&mut self, replay: &mut Replay) -> Result<()> {
         let pass = self.pass.as_mut().context("the connection is lost")?;
-        let mut names = Vec::new();
+        // Redis creates and changes the keys of these types without events.
         for kind in TYPES.iter().filter(|kind| !TYPES_WITH_EVENTS.contains(&kind.name)) {
-            names.extend(pass.keys_without_events(kind)?);
+            if has_run(&mut pass.source.link, of_group(kind.group).map(|spec| spec.name))? {
+                pass.source.copy_all(kind, &self.shard, replay)?;
+            }
         }
-        names.iter().try_for_each(|(_, key)| self.shard.check_key(key))?;
-        names.extend(pass.streams.iter().cloned());
-        names.chunks(STEP_KEYS).try_for_each(|names| pass.transfer(names, replay))?;
-        for source in pass.libraries()? {
+        let streams = Vec::from_iter(pass.source.streams.iter().cloned());
+        streams.chunks(STEP_KEYS).try_for_each(|names| pass.source.transfer(names, replay))?;
+        for source in pass.source.libraries()? {
             replay.load_library(&source)?;
         }
         Ok(())
@@ -172,30 +165,25 @@ impl Pass {
         let events = events::subscribe(shard.connect()?)?;
         lock(&events).requested_ping = 1;
         let flushes = count_flushes(&mut link)?;
-        let unscanned = first_cursors(&mut link)?;
-        let info = shard::info(&mut link, "server")?;
-        let major = info.text("redis_version")?.split('.').next().unwrap_or_default();
+        let mut source = Dumper::new(link)?;
+        source.unscanned = first_cursors(&mut source.link)?;
         let mut pass = Pass {
-            link,
+            source,
             events,
-            is_before_redis_7: major.parse::<u32>()? < 7 && info.text("quoring_version").is_err(),
             flushes,
             checked_at: Instant::now(),
-            unscanned,
             queue: Vec::new(),
             queued_ping: 0,
             copied_ping: 0,
-            streams: HashSet::new(),
-            copied_count: 0,
         };
         // Detect a missing permission now, not at the cut-over.
-        pass.libraries().map(|_| pass)
+        pass.source.libraries().map(|_| pass)
     }
 
     fn refill(&mut self) -> Result<()> {
         lock(&self.events).failure.take().map_or(Ok(()), Err)?;
         if self.checked_at.elapsed() > CHECK_EVERY {
-            let is_same = count_flushes(&mut self.link)? == self.flushes;
+            let is_same = count_flushes(&mut self.source.link)? == self.flushes;
             ensure!(
                 is_same,
                 std::io::Error::other(
@@ -204,7 +192,7 @@ impl Pass {
             );
             self.checked_at = Instant::now();
         }
-        if self.unscanned.is_empty() {
+        if self.source.unscanned.is_empty() {
             let mut events = lock(&self.events);
             self.copied_ping = std::mem::replace(&mut self.queued_ping, events.acked_ping);
             let changed = std::mem::take(&mut events.changed);
@@ -212,92 +200,9 @@ impl Pass {
             self.queue.extend(changed);
             return Ok(());
         }
-        self.queue = self.scan(&[])?;
+        self.queue = self.source.scan(&[])?;
         Ok(())
     }
-
-    /// The next keys of the databases in `unscanned`.
-    fn scan(&mut self, options: &[&str]) -> Result<Vec<Name>> {
-        let Some((database, cursor)) = self.unscanned.pop() else { return Ok(Vec::new()) };
-        self.link.ask(&["SELECT", &database.to_string()])?;
-        let [next, keys] =
-            self.link.ask(&[&["SCAN", &cursor, "COUNT", "1000"], options].concat())?.pair()?;
-        self.unscanned.extend(Some((database, next.text()?)).filter(|(_, next)| next != "0"));
-        keys.items()?.into_iter().map(|key| Ok((database, key.bytes()?))).collect()
-    }
-
-    /// All keys of a type that Redis creates and changes without events, if one of its commands
-    /// has run.
-    fn keys_without_events(&mut self, kind: &ValueType) -> Result<Vec<Name>> {
-        let mut names = Vec::new();
-        if super::survey::has_run(
-            &mut self.link,
-            engine::command::table::of_group(kind.group).map(|spec| spec.name),
-        )? {
-            self.unscanned = first_cursors(&mut self.link)?;
-        }
-        while !self.unscanned.is_empty() {
-            names.extend(self.scan(&["TYPE", kind.name])?);
-        }
-        Ok(names)
-    }
-
-    /// A key that changes between its two queries triggers another event.
-    fn transfer(&mut self, names: &[Name], replay: &mut Replay) -> Result<()> {
-        let (deadline, base_ms) =
-            if self.is_before_redis_7 { ("PTTL", replay.now_ms()) } else { ("PEXPIRETIME", 0) };
-        let selects = |at: usize| at == 0 || names[at - 1].0 != names[at].0;
-        let mut requests = Vec::new();
-        for (at, (database, key)) in names.iter().enumerate() {
-            if selects(at) {
-                encode(&mut requests, &["SELECT", &database.to_string()]);
-            }
-            encode(&mut requests, &[&b"DUMP"[..], key]);
-            encode(&mut requests, &[deadline.as_bytes(), key]);
-        }
-        self.link.write(&requests)?;
-        for (at, name @ (database, key)) in names.iter().enumerate() {
-            if selects(at) {
-                self.link.read()?.checked()?;
-            }
-            let (payload, time_ms) = (self.link.read()?.checked()?, self.link.read()?.number()?);
-            self.streams.remove(name);
-            let (Value::Text(payload), -1..) = (payload, time_ms) else {
-                replay.delete(*database, key)?;
-                continue;
-            };
-            if rdb::unseal(&payload).is_some_and(|(encoding, _)| encoding.is_stream()) {
-                self.streams.insert(name.clone());
-            }
-            let at_ms = (time_ms >= 0).then(|| base_ms.saturating_add(time_ms));
-            replay.restore(*database, key, &payload, at_ms)?;
-        }
-        self.copied_count += names.len() as u64;
-        Ok(())
-    }
-
-    fn libraries(&mut self) -> Result<Vec<Vec<u8>>> {
-        if self.is_before_redis_7 {
-            return Ok(Vec::new());
-        }
-        let payload = self.link.ask(&["FUNCTION", "DUMP"]).context("FUNCTION DUMP")?.bytes()?;
-        let sources = engine::rdb_file::libraries::sources(&payload)
-            .ok()
-            .context("unsupported: a library")?;
-        Ok(sources.into_iter().map(Vec::from).collect())
-    }
-}
-
-/// Each database that has keys, with the cursor that starts its scan. Fails if a scan would hide
-/// keys.
-pub(crate) fn first_cursors(link: &mut Link) -> Result<Vec<(usize, String)>> {
-    let keyspace = link.ask(&["INFO", "keyspace"])?.text()?;
-    let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
-    let begin = |database: usize| {
-        link.ask(&["SELECT", &database.to_string()])?;
-        require_visible(link.ask(&SCAN_PROBE)).map(|()| (database, "0".into()))
-    };
-    keyspace.lines().filter_map(number).map(begin).collect()
 }
 
 /// The counts of the commands that may hide a change of keys, and the id of the counting run.

@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 use engine::types::TYPES;
 
+use super::dumps::first_cursors;
 use super::options::Options;
-use super::scan::first_cursors;
 use crate::ctl::client::{Link, Refusal, Value, encode};
 use crate::ctl::import::support::{Support, describe_key};
 use crate::ctl::rules;
