@@ -114,7 +114,10 @@ def contents(client: Client, key: bytes) -> Iterator[Any]:
     else:
         for element in ask(client, "VRANGE", key, "-", "+", "-1"):
             yield element, ask(client, "VGETATTR", key, element)
-            yield from ask(client, "VEMB", key, element, "RAW")
+            # The servers may print the same double with different last digits.
+            quantization, vector, *scales = ask(client, "VEMB", key, element, "RAW")
+            yield quantization, *map(float, scales)
+            yield vector
 
 
 def digests(port: int) -> dict[tuple[int, bytes], bytes]:

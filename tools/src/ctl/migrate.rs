@@ -351,7 +351,7 @@ impl<W: Write> Migration<'_, W> {
             refused_count += count.context(name)?;
         }
         self.begin_changes(refused_count, replay)?;
-        replay.add_dictionaries(&support)?;
+        replay.prepare_for(&support)?;
         for (mut source, path) in sources.into_iter().zip(snapshot) {
             let loaded = source.read("loading", skip_value, |entry| {
                 scans.iter_mut().for_each(|scan| scan.on_loaded(entry));

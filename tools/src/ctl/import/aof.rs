@@ -77,7 +77,7 @@ pub(super) fn import(options: &Options, server: &Server, out: &mut impl Write) -
         let mut replay = Replay::open(server, &options.map, HOLD_MS_DEFAULT, options.rate)?;
         let cleared = if is_repeated { replay.clear() } else { Ok(()) };
         let sent = cleared
-            .and_then(|()| replay.add_dictionaries(&support))
+            .and_then(|()| replay.prepare_for(&support))
             .and_then(|()| files.iter_mut().try_for_each(|it| send(it, &support, &mut replay)));
         replay.end(sent).map_err(|error| anyhow!("{error:#}{remedy}"))?;
         support.libraries.copy(server)?;

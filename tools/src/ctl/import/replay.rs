@@ -123,7 +123,11 @@ impl Replay {
         if self.map.is_given() { Ok(()) } else { self.run(0, &[b"FUNCTION", b"LOAD", source]) }
     }
 
-    pub(crate) fn add_dictionaries(&mut self, support: &Support) -> Result<()> {
+    /// Gives the target the databases and dictionaries of the snapshots that `support` has seen.
+    pub(crate) fn prepare_for(&mut self, support: &Support) -> Result<()> {
+        if let Some(database) = support.last_database {
+            self.use_database(database)?;
+        }
         support.commands().iter().try_for_each(|command| self.run(0, command))?;
         self.settle()
     }
@@ -146,6 +150,9 @@ impl Replay {
                     true => eprintln!("warning: NOT COPIED: {refusal}"),
                     false => refusals.push(refusal + ". --skip-unsupported omits it"),
                 }
+            }
+            if matches!(entry.record, Record::Key { .. }) && refusals.is_empty() {
+                support.last_database = support.last_database.max(Some(entry.database));
             }
             refusals.iter().for_each(|refusal| eprintln!("unsupported: {refusal}"));
             refused_count += refusals.len() as u64;

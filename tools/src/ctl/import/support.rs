@@ -41,6 +41,8 @@ pub(crate) struct Support {
     /// The databases that the target has, or can be given.
     database_count: usize,
     pub map: DatabaseMap,
+    /// The highest database in which a migration's snapshot has keys.
+    pub last_database: Option<u64>,
     /// With a map: the libraries of a file.
     pub libraries: Libraries,
     left_out: BTreeSet<Vec<u8>>,
@@ -62,7 +64,7 @@ impl Support {
             database_count = info.possible_database_count();
         }
         let (map, (libraries, left_out)) = (map.clone(), Default::default());
-        Ok(Support { shard, pieces, database_count, map, libraries, left_out })
+        Ok(Support { shard, pieces, database_count, map, last_database: None, libraries, left_out })
     }
 
     /// Keeps a record's dictionaries for [`Support::commands`]. Describes those that do not fit.

@@ -109,7 +109,7 @@ impl Psync {
         }
         self.write_count += 1;
         self.sequence = Sequence::starting_at(offset);
-        replay.add_dictionaries(&self.support).context("the snapshot")?;
+        replay.prepare_for(&self.support).context("the snapshot")?;
         let loaded = source.read("loading", skip_value, |entry| {
             if let Record::Key { name, .. } = &entry.record {
                 self.shard.check_key(name)?;
