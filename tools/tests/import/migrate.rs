@@ -445,6 +445,38 @@ fn trusted_events_are_observed_at_the_start_and_at_the_cut_over() {
 }
 
 #[test]
+fn scan_deletes_a_vector_set_that_has_vanished_without_an_event() {
+    let (mut source, mut target) = (Target::start(), Target::start());
+    for line in ["CONFIG SET notify-keyspace-events EA", "VADD v VALUES 1 1 a", "EXPIRE v 9000"] {
+        source.run(line);
+    }
+    source.run("CONFIG RESETSTAT");
+    let (from, to) = (source.server.address(), target.server.address());
+    let migration = Migration::following(from, to, "--scan");
+    // One transaction, so that the tool sees no CONFIG SET, which would restart the copy.
+    let lines = "MULTI; CONFIG SET notify-keyspace-events E; VREM v a; \
+                 CONFIG SET notify-keyspace-events EA; CONFIG RESETSTAT; EXEC";
+    lines.split("; ").for_each(|line| _ = source.run(line));
+    assert_eq!(source.run("DBSIZE").flat(), "0");
+    let expected = source.run("DEBUG DIGEST");
+    migration.ask_for_cut_over();
+    migration.ends(0, "move the clients");
+    assert_eq!(target.take_digest(), expected);
+}
+
+#[test]
+fn limits_of_idempotent_ids_are_copied_before_the_data() {
+    let (mut source, target) = (Target::start(), Target::start());
+    source.run("CONFIG SET notify-keyspace-events EA stream-idmp-maxsize 1000");
+    let (from, to) = (source.server.address(), target.server.address());
+    let migration = Migration::following(from, to, "--scan");
+    let limit = target.server.client().unwrap().run("CONFIG GET stream-idmp-maxsize").unwrap();
+    assert_eq!(limit.flat(), "stream-idmp-maxsize 1000");
+    migration.ask_for_cut_over();
+    migration.ends(0, "move the clients");
+}
+
+#[test]
 fn scan_brings_bloom_filters_that_changed_without_events() {
     let (mut source, mut target) = (Target::start(), Target::start());
     source.run("CONFIG SET notify-keyspace-events EA");

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use anyhow::{Context, Result};
-use engine::rdb;
+use engine::rdb::{self, Encoding};
 use engine::types::ValueType;
 
 use super::events::Name;
@@ -15,14 +15,24 @@ use crate::ctl::import::replay::Replay;
 /// The source holds the payloads of this many keys at once.
 pub(super) const STEP_KEYS: usize = 128;
 
+/// Whether Redis announces every change of a type's keys, and their creation and their end.
+pub(super) fn has_events(kind: &ValueType) -> bool {
+    ["ReJSON-RL", "TSDB-TYPE"].contains(&kind.name)
+}
+
+/// Whether a value may change without an event. The groups of a stream do.
+pub(super) fn is_silent(encoding: Encoding, value: &[u8]) -> bool {
+    encoding.is_stream() || encoding.extension_type(value).is_some_and(|kind| !has_events(kind))
+}
+
 pub(super) struct Dumper {
     pub link: Link,
     /// The source predates Redis 7, which added PEXPIRETIME and libraries.
     is_before_redis_7: bool,
     /// The databases that are still to be scanned, with their cursors.
     pub unscanned: Vec<(usize, String)>,
-    /// The copied keys that are streams.
-    pub streams: HashSet<Name>,
+    /// The copied keys that may change without an event.
+    pub silent_keys: HashSet<Name>,
     pub copied_count: u64,
 }
 
@@ -31,8 +41,8 @@ impl Dumper {
         let info = shard::info(&mut link, "server")?;
         let major = info.text("redis_version")?.split('.').next().unwrap_or_default();
         let is_before_redis_7 = major.parse::<u32>()? < 7 && info.text("quoring_version").is_err();
-        let (unscanned, streams) = Default::default();
-        Ok(Dumper { link, is_before_redis_7, unscanned, streams, copied_count: 0 })
+        let (unscanned, silent_keys) = Default::default();
+        Ok(Dumper { link, is_before_redis_7, unscanned, silent_keys, copied_count: 0 })
     }
 
     /// The next keys of the databases in `unscanned`.
@@ -80,13 +90,13 @@ impl Dumper {
                 self.link.read()?.checked()?;
             }
             let (payload, time_ms) = (self.link.read()?.checked()?, self.link.read()?.number()?);
-            self.streams.remove(name);
+            self.silent_keys.remove(name);
             let (Value::Text(payload), -1..) = (payload, time_ms) else {
                 replay.delete(*database, key)?;
                 continue;
             };
-            if rdb::unseal(&payload).is_some_and(|(encoding, _)| encoding.is_stream()) {
-                self.streams.insert(name.clone());
+            if rdb::unseal(&payload).is_some_and(|(encoding, value)| is_silent(encoding, value)) {
+                self.silent_keys.insert(name.clone());
             }
             let at_ms = (time_ms >= 0).then(|| base_ms.saturating_add(time_ms));
             replay.restore(*database, key, &payload, at_ms)?;

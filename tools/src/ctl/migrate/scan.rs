@@ -12,7 +12,7 @@ use engine::command::table::of_group;
 use engine::rdb_file::reader::Record;
 use engine::types::TYPES;
 
-use super::dumps::{Dumper, STEP_KEYS, first_cursors};
+use super::dumps::{Dumper, STEP_KEYS, first_cursors, has_events, is_silent};
 use super::events::{self, Events, Name};
 use super::feed::{Feed, lock};
 use super::shard::{self, Outage, SOURCE_RESTARTED, Shard};
@@ -22,9 +22,6 @@ use crate::ctl::import::replay::Replay;
 use crate::ctl::import::source::Entry;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-
-/// The extension types whose modules announce every change.
-const TYPES_WITH_EVENTS: [&str; 2] = ["ReJSON-RL", "TSDB-TYPE"];
 
 pub(super) struct Scan {
     shard: Shard,
@@ -67,8 +64,8 @@ impl Scan {
             && self.shard.owns(name)
         {
             pass.source.unscanned.clear();
-            if encoding.is_stream() {
-                pass.source.streams.insert((entry.database as usize, name.to_vec()));
+            if is_silent(*encoding, entry.value) {
+                pass.source.silent_keys.insert((entry.database as usize, name.to_vec()));
             }
         }
     }
@@ -143,14 +140,15 @@ impl Feed for Scan {
 
     fn complete(&mut self, replay: &mut Replay) -> Result<()> {
         let pass = self.pass.as_mut().context("the connection is lost")?;
-        // Redis creates and changes the keys of these types without events.
-        for kind in TYPES.iter().filter(|kind| !TYPES_WITH_EVENTS.contains(&kind.name)) {
+        let earlier = std::mem::take(&mut pass.source.silent_keys);
+        for kind in TYPES.iter().filter(|kind| !has_events(kind)) {
             if has_run(&mut pass.source.link, of_group(kind.group).map(|spec| spec.name))? {
                 pass.source.copy_all(kind, &self.shard, replay)?;
             }
         }
-        let streams = Vec::from_iter(pass.source.streams.iter().cloned());
-        streams.chunks(STEP_KEYS).try_for_each(|names| pass.source.transfer(names, replay))?;
+        // These are the streams, and the keys that have vanished without an event.
+        let others = Vec::from_iter(earlier.difference(&pass.source.silent_keys).cloned());
+        others.chunks(STEP_KEYS).try_for_each(|names| pass.source.transfer(names, replay))?;
         for source in pass.source.libraries()? {
             replay.load_library(&source)?;
         }

@@ -5,7 +5,7 @@ use base::config::{Config, settings};
 
 use crate::ctl::client::{Link, Server};
 
-/// Copied after the cut-over, since eviction or events would disturb the copying.
+/// Most are copied after the cut-over, since eviction or events would disturb the copying.
 const COPIED: [&str; 13] = [
     "notify-keyspace-events",
     "maxmemory-policy",
@@ -68,6 +68,11 @@ pub(super) fn compare(
 }
 
 impl Difference {
+    /// Whether the setting is copied first, because the replayed commands depend on it.
+    pub(super) fn precedes_data(&self) -> bool {
+        self.is_copied && self.name.starts_with("stream-idmp-")
+    }
+
     /// A line for the time before the cut-over.
     pub(super) fn describe(&self) -> String {
         let Difference { name, source, target, is_copied } = self;
