@@ -108,6 +108,36 @@ fn reader_that_was_ahead_of_its_follower_gets_no_older_value() {
 }
 
 #[test]
+fn reader_waits_for_no_tick_after_its_follower_has_changed_its_cores() {
+    let scene = |seed| {
+        let mut world = World::new(Plan { shards: 2, ..quiet_plan(seed) })?;
+        for machine in 0..3 {
+            let config = &mut world.machines[machine].config;
+            (config.cores, config.cores_min) = (2, Some(1));
+            config.enable_debug = base::config::DebugAccess::Yes;
+            world.stop(machine, false, 1);
+        }
+        world.pass_time(3_000 * MS)?;
+        let follower = others(leader(&world))[0];
+        let [operator, reader] = [(); 2].map(|()| world.open_client(follower));
+        let read = format!("MGET {} {}", key_in(0, 2), key_in(1, 2));
+        world.run_ok(reader, "READONLY")?;
+        world.run_command(reader, &read)?;
+        world.send_commands(operator, "DEBUG ACTIVE-CORES 2")?;
+        world.run_until(TIMEOUT_NS, "the change of cores", |world| {
+            world.inspect(follower, 0).is_some_and(|it| it.core_changes() > 0)
+        })?;
+        let began_ns = world.now_ns;
+        world.run_command(reader, &read)?;
+        match world.now_ns - began_ns {
+            ns if ns < world.machines[follower].config.group_tick_ns() / 2 => Ok(()),
+            ns => Err(format!("the read takes {ns} ns")),
+        }
+    };
+    on_seeds(2, scene).unwrap();
+}
+
+#[test]
 fn read_of_a_followed_shard_causes_no_eviction() {
     let scene = |seed| {
         let mut world = World::new(Plan { shards: 2, redirects: true, ..quiet_plan(seed) })?;

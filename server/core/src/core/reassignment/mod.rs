@@ -164,6 +164,7 @@ fn resume(core: &mut Core) {
     }
     if context.is_coordinator() {
         (checkpoints.archiving.due_ns, core.standby.due_ns) = (0, 0);
+        core.read_points.exchange.ask_again_at_once();
     }
     if matches!(moving.order, Some((Stage::Switched, _))) {
         let has_grown = context.active_cores().count() > state.earlier_count;

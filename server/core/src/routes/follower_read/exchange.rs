@@ -106,6 +106,14 @@ impl Exchange {
         }
     }
 
+    /// Call after a change of the active cores, which has ended the point and dropped any response.
+    pub(crate) fn ask_again_at_once(&mut self) {
+        self.next_query_ns = 0;
+        if let Phase::Asking { repeat_ns, .. } = &mut self.phase {
+            *repeat_ns = 0;
+        }
+    }
+
     fn prepare(&mut self, context: &mut Context, asked_ns: u64, point: Option<ReadPoint>) {
         self.attempt += 1;
         broadcast(
