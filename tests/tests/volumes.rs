@@ -151,7 +151,8 @@ fn delete(client: &mut Client, n: u64) {
     loop {
         match run(client, &format!("DEL key:{n}")) {
             Value::Integer(_) => return,
-            reply => assert!(began.elapsed() < SERVICE_MAX, "{n}: {reply:?}"),
+            _ if began.elapsed() < SERVICE_MAX => {}
+            reply => panic!("{n}: {reply:?}\n{}", run(client, "INFO persistence").flat()),
         }
         std::thread::sleep(Duration::from_millis(20));
     }

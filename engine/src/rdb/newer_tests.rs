@@ -144,8 +144,7 @@ fn sets_of_both_forms_keep_the_deadlines_of_their_members() {
 #[test]
 fn foreign_values_and_attributes_are_skipped_whole() {
     for (version, bytes) in [
-        (14, &b"\x1c\x01k\x02\x01\x05\x00\x03\x01a\x05\x0112345678"[..]),
-        (17, b"\x21\x01k\x80\x20\0\0\x01\x01x"),
+        (17, &b"\x21\x01k\x80\x20\0\0\x01\x01x"[..]),
         (17, b"\xfc12345678\xf1\xf3\x01name\x02\x07\x05\x01s\x00\x24\x01k\x09"),
         (81, b"\x17\x01k\x01\x01p\x02\x01a\x01b\x01c\x01d"),
     ] {

@@ -215,7 +215,8 @@ fn files_and_flags_disable_commands_and_configure_search() {
     let text = "loadmodule /opt/redisearch.so MAXSEARCHRESULTS 50\nsearch-workers 4\n\
                 search-timeout 7000\nrename-command FLUSHALL \"\"\nrename-command ACL ''\n";
     fs::write(site.path("redis.conf"), text).unwrap();
-    let server = site.start("data", "--config @redis.conf --rename-command KEYS ''").unwrap();
+    let flags = "--config @redis.conf --rename-command KEYS '' --disabled-commands SORT";
+    let server = site.start("data", flags).unwrap();
     let unknown = |name: &str, args: &str| {
         format!("ERR unknown command '{name}', with args beginning with: {args}")
     };
@@ -230,7 +231,7 @@ fn files_and_flags_disable_commands_and_configure_search() {
             "EVAL return(redis.pcall('FLUSHALL').err) 0",
             "ERR Unknown Redis command called from script".into(),
         ),
-        ("CONFIG GET disabled-commands", "disabled-commands acl flushall keys".into()),
+        ("CONFIG GET disabled-commands", "disabled-commands acl flushall keys sort".into()),
     ] {
         converse(&mut client, &format!("{command} => {}", expected.trim_end()));
     }

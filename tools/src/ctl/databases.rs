@@ -28,6 +28,12 @@ impl DatabaseMap {
         &self.pairs
     }
 
+    /// The flag as it is typed.
+    pub(super) fn flag(&self) -> String {
+        let pairs = Vec::from_iter(self.pairs.iter().map(|(from, to)| format!("{from}={to}")));
+        format!("--map-db {}", pairs.join(","))
+    }
+
     pub(super) fn target_of(&self, source: impl TryInto<u16>) -> Option<u16> {
         let source = source.try_into().ok()?;
         let pair = self.pairs.iter().find(|(from, _)| *from == source);

@@ -127,7 +127,7 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     File::open(folder)?.sync_all()?;
     writeln!(out, "exported {} keys to {name}", counts.written)?;
     if let count @ 1.. = counts.of_modules {
-        writeln!(out, "note: {count} keys need modules of Redis, such as JSON or Bloom")?;
+        writeln!(out, "note: {count} keys need modules of Redis, such as JSON or vector sets")?;
     }
     if let count @ 1.. = counts.arrays {
         writeln!(out, "note: {count} keys are arrays, which need Redis 8.8 or later")?;

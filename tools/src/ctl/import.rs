@@ -433,7 +433,7 @@ impl Options {
     /// The name under which the server shows this import. Several with a map may run at once.
     fn work(&self, kind: &str) -> String {
         match self.map.is_given() {
-            true => format!("import {}", self.file.display()),
+            true => format!("import {} {}", self.file.display(), self.map.flag()),
             false => kind.into(),
         }
     }

@@ -58,7 +58,7 @@ pub fn discard(databases: &[u16], server: &Server, out: &mut impl Write) -> Resu
         let flush = |master: &Server| {
             let mut link = Link::open(master)?;
             link.ask(&["SELECT", &db.to_string()])?;
-            link.ask(&["FLUSHDB"]).map(drop)
+            link.ask(&["FLUSHDB"]).map(drop).context("FLUSHDB, which must not be disabled")
         };
         target.retry(|server| masters(server)?.servers.iter().try_for_each(flush))?;
         target.retry(|server| send_for(server, &["LOADING", "END"], &[*db]))?;

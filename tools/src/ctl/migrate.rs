@@ -43,7 +43,7 @@ use super::import::libraries::Libraries;
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
 use super::import::support::Support;
 use super::import::{has_keys_in, source::skip_value, stores::spool_file};
-use super::loading::{self, Closes, Loading};
+use super::loading::{self, Closes, Loading, work_name};
 use super::masters::require_together;
 use super::operator::Interrupt;
 use super::status::Info;
@@ -93,8 +93,11 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool>
     // The keys of an unfinished migration belong to no application.
     let (map, has_keys) = (&options.map, has_keys_in(server, options.map.targets().as_deref())?);
     let is_empty = !map.is_given() && (!has_keys || unfinished::has_migration(server)?);
-    let differences =
+    let mut differences =
         settings::compare(&mut shards[0].connect()?, &mut Link::open(server)?, is_empty)?;
+    for difference in differences.extract_if(.., |it| it.precedes_data()) {
+        let _ = writeln!(out, "{}", difference.copy(server).map_err(anyhow::Error::msg)?);
+    }
     let start = |shard: &Shard| Scan::start(shard.clone(), options.trust_events);
     let scans = shards.iter().filter(|_| options.scan).map(start).collect::<Result<_>>()?;
     let closes = if options.flush_target { Closes::Always } else { Closes::IfEmpty };
@@ -149,7 +152,7 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool>
 /// The name under which the target shows this migration. Several with a map may run at once.
 fn work_of(options: &Options) -> String {
     match options.map.is_given() {
-        true => format!("migrate --flush-target --from {}", options.source.from),
+        true => format!("migrate --from {} {}", options.source.from, options.map.flag()),
         false => WORK.into(),
     }
 }
@@ -166,11 +169,21 @@ fn check(options: &Options, server: &Server) -> Result<Vec<Shard>> {
     {
         bail!("database {db} of the target has keys, and --map-db needs an empty one");
     }
-    ensure!(!has_keys || options.flush_target, "the target has keys: --flush-target deletes them");
+    let target = Info::parse(&client::command(server, &["INFO"])?);
+    let closed = target.closed_databases();
+    for db in map.targets().unwrap_or_default() {
+        if let Some(work) = closed.get(&db).filter(|it| **it != work_name(&work_of(options))) {
+            bail!("database {db} of the target is closed for another command: {work}");
+        }
+    }
+    ensure!(
+        !has_keys || options.flush_target,
+        "the target has keys: --flush-target deletes {}",
+        if map.is_given() { "those of the mapped databases" } else { "all of them. See --map-db" }
+    );
     if !options.scan || !options.snapshot.is_empty() {
         spool_file(&options.stores.spool)?;
     }
-    let target = Info::parse(&client::command(server, &["INFO"])?);
     ensure!(target.text("quoring_version").is_ok(), "--at does not name a Quoring server");
     let (support, mut refused_count) = (Support::of(Some(server), map)?, 0);
     let mut source_users = std::collections::BTreeSet::new();

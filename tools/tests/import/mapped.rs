@@ -104,7 +104,10 @@ fn clashes_are_refused_beforehand_and_an_interrupted_migration_is_undone_or_repe
     let migration = Migration::following(from, to, &flags);
     redis.run("MOVE k 2");
     migration.ends(2, "a write to database 2, which --map-db does not name");
-    assert!(site.run(&target.server, "status", false).contains("database 5 is incomplete"));
+    let status = site.run(&target.server, "status", false);
+    assert!(status.contains("database 5 is incomplete") && status.contains("--map-db 0=5"));
+    assert!(!status.contains("--flush-target"), "without the map, it would empty all databases");
+    refused("--map-db 0=5,1=9,2=10", "database 5 of the target is closed for another command");
     site.run(&target.server, "discard --db 5", true);
     converse(&mut target.server.client().unwrap(), "SELECT 5; DBSIZE => 0");
     redis.run("SELECT 2; MOVE k 0");

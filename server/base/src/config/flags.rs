@@ -115,6 +115,8 @@ impl Flags {
             if values.iter().any(|(name, _)| secrets.contains(&name.as_str())) {
                 warn_if_public(path);
             }
+            // These come last, so that no later `disabled-commands` replaces them.
+            self.values.extend(values.extract_if(.., |(name, _)| name == RENAME_COMMAND));
             settings::take_all(&mut config, values).map_err(ConfigError)?;
         }
         config.file = self.file.map(|path| std::path::absolute(&path).unwrap_or(path));
