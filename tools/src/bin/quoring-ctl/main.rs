@@ -321,7 +321,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Setup", &["plan", "install", "init", "doctor", "ready", "dev"]),
     ("Membership", &["nodes", "add-node", "remove-node", "drain", "undrain", "raise-version"]),
     ("Scaling", &["grow", "split", "shards", "leaders", "move-shard", "balance"]),
-    ("Data", &["import", "export", "migrate", "mirror", "changes", "delete-keys"]),
+    ("Data", &["import", "export", "migrate", "discard", "mirror", "changes", "delete-keys"]),
     ("Standby", &["promote", "follow"]),
     ("Security", &["rotate-token", "rotate-key", "encryption", "token", "rescue"]),
     ("Repair", &["verify", "log", "repair", "force-quorum", "detach", "moved"]),
