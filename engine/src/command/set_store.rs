@@ -3,7 +3,7 @@
 //! The sets may be in several shards. Each key is first looked up normally (expiry, type check,
 //! access time), then all are borrowed at once. Nothing is written until the result is complete.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use ahash::RandomState;
 
@@ -14,7 +14,7 @@ use crate::hash::Hasher64;
 use crate::keyspace::{Space, Value, ValueRef};
 use crate::limits::LOOKUPS_PER_ELEMENT;
 use crate::value::set::Member;
-use crate::value::{LiveMembers, Set, ZSet};
+use crate::value::{ExpiringSet, LiveMembers, Set, ZSet};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -140,9 +140,46 @@ fn store_combined(call: &mut Call<'_, '_>, operation: Operation) -> CommandResul
     let members = members_of(&sets, operation, &call.space.shards.hasher());
     let result = build(&call.space, &sets, operation, &members);
     let len = result.len();
-    call.space.store(call.args.at(1), (len > 0).then_some(Value::Set(result)))?;
+    let value = with_deadlines(&call.space, result, &sets, operation);
+    call.space.store(call.args.at(1), (len > 0).then_some(value))?;
     call.reply.count(len);
     Ok(())
+}
+
+/// As in Redis, a stored member gets the latest of its deadlines in a union, and otherwise the
+/// earliest. A set in which it has no deadline does not count.
+fn with_deadlines(
+    space: &Space<'_>,
+    result: Set,
+    sets: &[Option<LiveMembers<'_>>],
+    operation: Operation,
+) -> Value {
+    let sources = if operation == Operation::Difference { &sets[..1] } else { sets };
+    let mut deadlines = BTreeMap::new();
+    for set in sources.iter().flatten().filter(|set| set.may_have_deadlines()) {
+        let mut note = |member: Member<'_>| {
+            let Some(at_ms) = set.deadline_ms(&member) else { return };
+            let known = deadlines.entry(member.to_vec()).or_insert(at_ms);
+            *known = match operation {
+                Operation::Union => at_ms.max(*known),
+                _ => at_ms.min(*known),
+            };
+        };
+        // A union has all members of each source, and the other results have no further ones.
+        match operation {
+            Operation::Union => set.iter().for_each(&mut note),
+            _ => result.iter().for_each(&mut note),
+        }
+    }
+    if deadlines.is_empty() {
+        return Value::Set(result);
+    }
+    let (limits, hasher) = (&space.settings.encoding, space.shards.hasher());
+    let mut result = ExpiringSet::new(result);
+    for (member, at_ms) in deadlines {
+        result.set_deadline(&member, at_ms, limits, &hasher);
+    }
+    Value::ExpiringSet(Box::new(result))
 }
 
 fn admit(

@@ -139,16 +139,30 @@ fn due_member_is_absent_for_every_command() {
 }
 
 #[test]
-fn member_takes_its_deadline_along_in_a_move_and_not_into_a_result() {
+fn member_takes_its_deadline_along_in_a_move() {
     with_due_member().check_flat(&[
         ("SADD s b", ":0"),
-        ("SUNIONSTORE u s", ":2"),
-        ("SPTTL u MEMBERS 1 b", ":-1"),
+        ("SADD u b", ":1"),
         ("SMOVE s t b", ":1"),
         ("SPTTL t MEMBERS 1 b", ":1001"),
         ("SMOVE u t b", ":1"),
         ("SPTTL t MEMBERS 1 b", ":-1"),
     ]);
+}
+
+#[test]
+fn stored_member_has_the_latest_deadline_in_a_union_and_otherwise_the_earliest() {
+    for (store, times) in [
+        ("SUNIONSTORE u t s later", ":-1 :5000 :-1"),
+        ("SINTERSTORE u t later s", ":-2 :1001 :-2"),
+        ("SDIFFSTORE u s none", ":-2 :1001 :-1"),
+        ("SDIFFSTORE u t s", ":-1 :-2 :-2"),
+    ] {
+        let mut fixture = with_due_member();
+        fixture.run("SADDEX later PX 5000 MEMBERS 1 b");
+        fixture.run(store);
+        fixture.check_flat(&[("SPTTL u MEMBERS 3 a b c", times)]);
+    }
 }
 
 #[test]

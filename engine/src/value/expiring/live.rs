@@ -116,6 +116,10 @@ impl<'a> LiveMembers<'a> {
         self.deadlines.get(member)
     }
 
+    pub(crate) fn may_have_deadlines(self) -> bool {
+        self.deadlines.all.is_some()
+    }
+
     /// The stored set, if it has no expired member.
     pub(crate) fn whole(self) -> Option<&'a Set> {
         self.deadlines.hidden_before_ms.is_none().then_some(self.members)
