@@ -164,7 +164,7 @@ def travel(section: Section) -> None:
         ask(source.client, "CLIENT", "UNPAUSE")
         expected = digests(source.port)
         compare("the migration", first)
-        ask(Client(first.port, PATIENCE_S), "ARCHIVE", "MARK", "moved")
+        ctl("archive", "mark", archive, "moved", "--at", f"127.0.0.1:{first.port}")
     second = leader_of(start_cluster(section))
     ask(second.client, "DEL", "probe")
     at = ["--at", f"127.0.0.1:{second.port}"]
