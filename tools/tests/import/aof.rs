@@ -105,3 +105,14 @@ fn deadlines_of_members_and_options_behind_the_fields_are_replayed() {
     assert_eq!(target.run("SPEXPIRETIME s MEMBERS 2 a c").flat(), "4000000000001 -2");
     assert_eq!(target.run("SPEXPIRETIME t MEMBERS 1 b").flat(), "4000000000001");
 }
+
+#[test]
+fn stored_members_get_their_true_deadlines() {
+    let mut target = Target::start();
+    let script = "SADDEX s PXAT 4000000000000 MEMBERS 1 a; SADD t a; \
+                  SUNIONSTORE u t s; SINTERSTORE i t u; SDIFFSTORE d i none";
+    target.import(&commands(script), &[], 0, "5 commands");
+    for key in ["u", "i", "d"] {
+        assert_eq!(target.run(&format!("SPEXPIRETIME {key} MEMBERS 1 a")).flat(), "4000000000000");
+    }
+}

@@ -447,6 +447,9 @@ impl Replay {
             (b"smove", [from, to, member]) => {
                 self.deadlines.database(current_db).move_member(from, to, member)
             }
+            (b"sunionstore" | b"sinterstore" | b"sdiffstore", [to, sources @ ..]) => {
+                self.deadlines.database(current_db).store_members(sources, to)
+            }
             (b"rename" | b"renamenx", [from, to]) if from != to => {
                 self.deadlines.copy((current_db, from), (current_db, to));
                 self.deadlines.database(current_db).forget(from);

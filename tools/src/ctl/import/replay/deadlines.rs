@@ -169,6 +169,15 @@ impl Database {
         }
     }
 
+    /// A stored member may have its deadline from any of the sources.
+    pub(crate) fn store_members(&mut self, sources: &[&[u8]], to: &[u8]) {
+        let held = sources.iter().filter_map(|key| self.fields.get(*key)).flatten();
+        let held: HashSet<Name> = held.cloned().collect();
+        if !held.is_empty() {
+            self.fields.insert(to.into(), held);
+        }
+    }
+
     pub(crate) fn forget_fields(&mut self, key: &[u8], names: &[&[u8]]) {
         let Some(held) = self.fields.get_mut(key) else { return };
         for name in names {
