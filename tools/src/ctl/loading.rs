@@ -57,6 +57,9 @@ pub fn discard(databases: &[u16], server: &Server, out: &mut impl Write) -> Resu
     for db in databases {
         let flush = |master: &Server| {
             let mut link = Link::open(master)?;
+            // The work may have ended since the first check, which a follower may have answered.
+            let info = Info::parse(&link.ask(&["INFO", "server"])?.text()?);
+            ensure!(info.closed_databases().contains_key(db), "database {db} is open by now");
             link.ask(&["SELECT", &db.to_string()])?;
             link.ask(&["FLUSHDB"]).map(drop).context("FLUSHDB, which must not be disabled")
         };
