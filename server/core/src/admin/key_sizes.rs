@@ -11,9 +11,9 @@ use crate::context::Context;
 use crate::mesh::routing::fan_out::Requester;
 use crate::store::Store;
 
-/// The keys of one turn, which take about a quarter of a millisecond.
+/// The keys that one turn counts.
 const SLICE_KEYS: usize = 2_000;
-/// `INFO all` takes a count as it is for this long for each of its keys: a hundred times its cost.
+/// `INFO all` reuses a count for this time, multiplied by the number of its keys.
 const FRESH_NS_PER_KEY: u64 = 10_000;
 
 #[derive(Default)]
