@@ -6,7 +6,7 @@
 //! - [`resp`]: the parser of client requests. [`acl`]: users and permissions.
 //! - [`placement`]: the core of each shard. [`directory`]: the description of a data directory.
 //! - [`refusal`]: the refusals on which tools act. [`loading`]: an incomplete database.
-//! - [`text`]: the encodings of text files.
+//! - [`text`]: the encodings of text files. [`proxy`]: the PROXY protocol.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
@@ -17,6 +17,7 @@ pub mod limits;
 pub mod loading;
 pub mod machine;
 pub mod placement;
+pub mod proxy;
 pub mod refusal;
 pub mod resp;
 pub mod text;

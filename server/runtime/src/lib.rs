@@ -20,7 +20,8 @@
 //!   woken. `stand_in`: how another core runs its turn instead.
 //! - [`turn_marks`]: the current turn of each core, for a watching thread.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
-//! - [`log_output`]: log lines, which can be lost. [`tls`]: a layer between driver and machine.
+//! - [`proxy`], [`tls`]: layers between driver and machine.
+//! - [`log_output`]: log lines, which can be lost.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
 //!   [`newest`]: detection of lost segments. [`disk`]: blocking reads at start, locks.
 //!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server, or [`growth`].
@@ -63,6 +64,7 @@ pub mod placement;
 pub mod probe;
 pub mod process;
 pub mod processors;
+pub mod proxy;
 pub mod purger;
 pub mod restart;
 mod ring;

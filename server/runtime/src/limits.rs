@@ -127,6 +127,9 @@ pub(crate) const THREAD_RETRY_NS: u64 = 100_000_000;
 /// Stack size of a core thread, as for a main thread (`ulimit -s`). Only touched pages count.
 pub(crate) const CORE_STACK_BYTES: usize = 8 << 20;
 
+/// A proxy sends its header as soon as it has connected. This allows for several lost packets.
+pub(crate) const PROXY_HEADER_TIMEOUT_NS: u64 = 10_000_000_000;
+
 /// Pending TLS handshakes per core. Each takes a descriptor and about 2 KiB, or 10 KiB once
 /// started: 40 MiB. At 1 ms each, all finish within their timeout.
 pub const HANDSHAKES_MAX: usize = 4096;

@@ -133,12 +133,13 @@ pub fn run(
     lock.iter_mut().try_for_each(|it| adopt_copy(it, &config.dir, &prepared.recovered.tails))?;
     let descriptors = provide_descriptors(config.cores, config.is_member())? as usize;
     let descriptors = descriptors.saturating_sub(endpoint.as_ref().map_or(0, |it| it.descriptors));
-    let descriptors = tls.reserve(descriptors, config.cores);
+    let descriptors = tls.reserve(descriptors, &config);
     let node = Arc::new(Node {
         // Uses separate random seeds, because clients can see the run id.
         run_id: random_seeds()?.map(|part| format!("{:010x}", part >> 24)).concat(),
         keys_loaded: prepared.recovered.shards.held().map(count_keys).sum(),
         client_counts: tiering::share_descriptors(&mut config, descriptors),
+        proxy_networks: config.proxy_networks.clone().into(),
         ..Node::default()
     });
     let banner = Banner::new(io, &prepared.recovered);
@@ -164,7 +165,7 @@ pub fn run(
     };
     access.warn_of_users(&users);
     before_serving();
-    tls.run(runtime_config, make, |running| {
+    tls.run(runtime_config, Arc::clone(&node), make, |running| {
         endpoint.iter().for_each(|endpoint| endpoint.attach(running.messenger()));
         watcher::start(&config, running.turn_marks(), node, node_tls);
         banner.announce(running, &config, &users);

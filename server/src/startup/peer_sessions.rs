@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use base::acl::user::User;
 use base::config::Config;
 use base::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
+use base::proxy::{Header, ProxyNetworks};
 use base::resp::is_http_request;
 use base::resp::parser::{ParseLimits, Parsed, Parser};
 use engine::args::Args;
@@ -41,10 +42,16 @@ pub(crate) struct PeerSessions {
     tls: Option<(u16, Arc<Acceptor>)>,
     /// Set on the peer port, which uses TLS if the peer starts a handshake.
     node_tls: Option<Arc<NodeTls>>,
+    /// Empty on the peer port.
+    proxy_networks: ProxyNetworks,
 }
 
 pub(crate) struct PeerSession {
     stream: TcpStream,
+    /// The address of the socket, or the one that a proxy has named.
+    peer: SocketAddr,
+    /// The beginning of a PROXY header, while one is due.
+    proxy_header: Option<Vec<u8>>,
     tls_session: Option<Box<Session>>,
     /// Set on the peer port if this server supports TLS between nodes.
     rules: Option<Arc<Rules>>,
@@ -76,11 +83,13 @@ impl PeerSessions {
 
     /// The listeners must be non-blocking.
     pub(crate) fn over(listeners: Vec<TcpListener>) -> PeerSessions {
-        PeerSessions { listeners, sessions: Vec::new(), tls: None, node_tls: None }
+        let (sessions, proxy_networks) = (Vec::new(), ProxyNetworks::default());
+        PeerSessions { listeners, sessions, tls: None, node_tls: None, proxy_networks }
     }
 
-    pub(crate) fn with_tls(self, port: u16, acceptor: Option<Arc<Acceptor>>) -> PeerSessions {
-        PeerSessions { tls: acceptor.map(|acceptor| (port, acceptor)), ..self }
+    pub(crate) fn for_clients(self, config: &Config, tls: Option<Arc<Acceptor>>) -> PeerSessions {
+        let tls = tls.map(|acceptor| (config.tls.port, acceptor));
+        PeerSessions { tls, proxy_networks: config.proxy_networks.clone(), ..self }
     }
 
     pub(crate) fn copy_listeners(&self) -> Result<Listening> {
@@ -114,7 +123,7 @@ impl PeerSessions {
     fn accept(&mut self, listener: usize) -> Result<()> {
         for _ in 0..SESSIONS_MAX {
             match self.listeners[listener].accept() {
-                Ok((stream, _)) => self.add_session(stream)?,
+                Ok((stream, peer)) => self.add_session(stream, peer)?,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // The client disconnected before the accept.
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
@@ -128,7 +137,7 @@ impl PeerSessions {
         Ok(())
     }
 
-    fn add_session(&mut self, stream: TcpStream) -> Result<()> {
+    fn add_session(&mut self, stream: TcpStream, peer: SocketAddr) -> Result<()> {
         stream.set_nonblocking(true)?;
         if self.sessions.len() == SESSIONS_MAX {
             self.evict_idlest();
@@ -145,6 +154,8 @@ impl PeerSessions {
         let (user, exchange) = (None, None);
         self.sessions.push(PeerSession {
             stream,
+            peer,
+            proxy_header: self.proxy_networks.contains(peer).then(Vec::new),
             tls_session: session,
             rules,
             is_new,
@@ -190,6 +201,10 @@ impl PeerSession {
     }
 
     fn on_received(&mut self, bytes: &[u8]) -> Result<()> {
+        if let Some(mut received) = self.proxy_header.take() {
+            received.extend_from_slice(bytes);
+            return self.read_proxy_header(received);
+        }
         if std::mem::take(&mut self.is_new)
             && let Some(rules) = self.rules.as_ref().filter(|_| bytes[0] == HELLO_BEGIN[0])
         {
@@ -204,6 +219,20 @@ impl PeerSession {
         let mut records = Vec::new();
         session.flush(&mut records);
         self.stream.write_all(&records)
+    }
+
+    fn read_proxy_header(&mut self, received: Vec<u8>) -> Result<()> {
+        match Header::parse(&received, self.peer) {
+            Header::Incomplete => self.proxy_header = Some(received),
+            Header::Invalid => return Err(ErrorKind::InvalidData.into()),
+            Header::Complete { client, len } => {
+                self.peer = client;
+                if len < received.len() {
+                    self.on_received(&received[len..])?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Whether this server supports TLS on this peer session.
@@ -280,17 +309,11 @@ impl PeerSession {
                         Err(why) => format!("-{why}\r\n").into(),
                     }
                 }
-                args => {
-                    match startup_auth.refusal(
-                        self.user.as_deref(),
-                        self.stream.peer_addr()?.ip(),
-                        args,
-                    ) {
-                        Some(why) => format!("-{why}\r\n").into(),
-                        None if self.apply_client_reply(args) => "+OK\r\n".into(),
-                        None => reply(&mut self.client, args),
-                    }
-                }
+                args => match startup_auth.refusal(self.user.as_deref(), self.peer.ip(), args) {
+                    Some(why) => format!("-{why}\r\n").into(),
+                    None if self.apply_client_reply(args) => "+OK\r\n".into(),
+                    None => reply(&mut self.client, args),
+                },
             };
             if self.reply_mode == ReplyMode::On {
                 self.unsent_reply = reply;
@@ -388,6 +411,22 @@ mod tests {
         sessions.hear(|session| session.obey(&auth, reply)).unwrap();
         drop(sessions);
         assert_eq!(std::io::read_to_string(client).unwrap(), "-2\r\n+OK\r\n+RESET\r\n-5\r\n");
+    }
+
+    #[test]
+    fn a_starting_server_reads_the_proxy_header() {
+        let mut config = Config::default();
+        config.set("proxy-protocol-from", "127.0.0.1").unwrap();
+        let listeners = listen_early(&[SocketAddr::from(([127, 0, 0, 1], 0))], 0).unwrap();
+        let mut sessions = PeerSessions::over(listeners).for_clients(&config, None);
+        let mut client = TcpStream::connect(sessions.address().unwrap()).unwrap();
+        for piece in ["PROXY TCP4 192.0.2.1 ", "127.0.0.1 7 8\r\nPING\r\n"] {
+            client.write_all(piece.as_bytes()).unwrap();
+            sessions.hear(|_| Ok(true)).unwrap();
+        }
+        let session = &sessions.sessions[0];
+        assert_eq!(session.peer.to_string(), "192.0.2.1:7");
+        assert_eq!(session.received, b"PING\r\n");
     }
 
     /// A new client is served despite a full set of idle sessions and an endless sender.

@@ -41,7 +41,7 @@ impl Reception {
             || config.join.is_some()
             || Identity::load(&config.dir).is_ok_and(|identity| identity.is_member());
         Ok(Reception {
-            peer_sessions: PeerSessions::over(listeners).with_tls(config.tls.port, tls),
+            peer_sessions: PeerSessions::over(listeners).for_clients(config, tls),
             startup_auth: StartupAuth::new(config),
             server: EarlyServer { discovery: config.discovery.clone(), is_node },
         })

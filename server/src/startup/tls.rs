@@ -1,11 +1,13 @@
-//! Sets up TLS at startup: checks the ports, loads the files, and wraps each core in TLS layers.
+//! Sets up TLS at startup: checks the ports, loads the files, and wraps each core in its layers.
 
 use std::sync::Arc;
 
 use base::config::{Config, Durability};
 use base::directory::error::StartError;
+use base::machine::node::Node;
 use runtime::error::MachineError;
 use runtime::limits::HANDSHAKES_MAX;
+use runtime::proxy::ProxyLayer;
 use runtime::threads::start_with_stand_ins;
 use runtime::tls::{Acceptor, Layer, NodeLayer, NodeTls};
 use runtime::{CoreId, Running, RuntimeError};
@@ -18,7 +20,7 @@ pub(super) struct TlsStart {
     /// `None` for a server that can never have encrypted links.
     pub nodes: Option<Arc<NodeTls>>,
     ports: Vec<u16>,
-    /// Maximum concurrent handshakes per core.
+    /// Maximum concurrent handshakes per core, and as many connections that await a PROXY header.
     handshakes_max: usize,
 }
 
@@ -45,27 +47,33 @@ impl TlsStart {
     }
 
     /// Sets aside up to a quarter of the descriptors for handshakes. Returns those left to clients.
-    pub(super) fn reserve(&mut self, descriptors: usize, cores: usize) -> usize {
-        if !self.ports.is_empty() {
-            self.handshakes_max = (descriptors / 4 / cores).clamp(1, HANDSHAKES_MAX);
-        }
-        descriptors.saturating_sub(self.handshakes_max * cores).max(1)
+    pub(super) fn reserve(&mut self, descriptors: usize, config: &Config) -> usize {
+        self.handshakes_max = (descriptors / 4 / config.cores).clamp(1, HANDSHAKES_MAX);
+        let has_handshakes = !self.ports.is_empty() || !config.proxy_networks.is_empty();
+        let reserved = if has_handshakes { self.handshakes_max * config.cores } else { 0 };
+        descriptors.saturating_sub(reserved).max(1)
     }
 
-    /// Runs the cores with the peer TLS layer, and the client layer if there is a TLS port.
+    /// Runs the cores with the PROXY and peer TLS layers, and the client layer for a TLS port.
     pub(super) fn run(
         self,
         config: runtime::Config,
+        node: Arc<Node>,
         make: impl Fn(CoreId) -> Result<DrivenCore, MachineError> + Send + Sync + 'static,
         on_ready: impl FnOnce(&Running),
     ) -> Result<(), RuntimeError> {
         let TlsStart { acceptor, nodes, ports, handshakes_max } = self;
         let make = move |core| make(core).map(|core| NodeLayer::new(core, nodes.clone()));
         let running = match acceptor.filter(|_| !ports.is_empty()) {
-            None => start_with_stand_ins(config, make)?,
+            None => {
+                let wrap = move |core| ProxyLayer::new(core, node.clone(), handshakes_max);
+                start_with_stand_ins(config, move |core| make(core).map(&wrap))?
+            }
             Some(acceptor) => {
-                let wrap =
-                    move |core| Layer::new(core, acceptor.clone(), ports.clone(), handshakes_max);
+                let wrap = move |core| {
+                    let tls = Layer::new(core, acceptor.clone(), ports.clone(), handshakes_max);
+                    ProxyLayer::new(tls, node.clone(), handshakes_max)
+                };
                 start_with_stand_ins(config, move |core| make(core).map(&wrap))?
             }
         };

@@ -10,7 +10,7 @@
 //! - [`tokens`]: JWTs, key sets, IAM tokens and the issuers' file.
 //! - [`links`]: peer input. [`http`]: the metrics port. [`replies`]: of other servers.
 //! - [`certificates`]: X.509 and PEM. [`identity`]: `node.toml`. [`encryption`]: keys and files.
-//! - [`values`]: records of value files.
+//! - [`values`]: records of value files. [`proxy`]: PROXY headers.
 //! - `damage`: mutations. [`memory`]: allocation limits.
 
 pub mod acl;
@@ -25,6 +25,7 @@ pub mod identity;
 pub mod json;
 pub mod links;
 pub mod memory;
+pub mod proxy;
 pub mod rdb;
 pub mod recovery;
 pub mod replies;
@@ -64,6 +65,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "json-edit", case: json::edit_case },
     Fuzzer { name: "json-rdb", case: json::rdb_case },
     Fuzzer { name: "links", case: links::case },
+    Fuzzer { name: "proxy", case: proxy::case },
     Fuzzer { name: "replies", case: replies::case },
     Fuzzer { name: "resp", case: resp::case },
     Fuzzer { name: "search", case: search::case },

@@ -205,6 +205,7 @@ pub struct Config {
     pub requirepass: Option<Vec<u8>>,
     pub access: access::Access,
     pub protected_mode: bool,
+    pub proxy_networks: crate::proxy::ProxyNetworks,
     /// No transparent huge pages for this process: a fault then never waits for 2 MB.
     pub disable_thp: bool,
     pub defrag: defrag::DefragSettings,
@@ -382,6 +383,7 @@ impl Default for Config {
             requirepass: None,
             access: access::Access::default(),
             protected_mode: true,
+            proxy_networks: Default::default(),
             disable_thp: true,
             defrag: defrag::DefragSettings::default(),
             tiering: Default::default(),

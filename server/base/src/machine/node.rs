@@ -1,7 +1,8 @@
 //! The state that the cores of a node share in memory. It lasts from a start to the next stop.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use engine::keyspace::LeadHistory;
 use engine::keyspace::series::links::LinkTable;
@@ -9,6 +10,7 @@ use engine::keyspace::series::links::LinkTable;
 use super::busy::BusyNodes;
 use super::messages::MessageClock;
 use super::totals::NodeTotals;
+use crate::proxy::ProxyNetworks;
 
 pub struct Node {
     /// 40 digits that identify this run.
@@ -25,6 +27,18 @@ pub struct Node {
     pub messages: MessageClock,
     /// The cluster version of shard 0's group, or 0 before the coordinator has seen it.
     pub cluster_version: AtomicU16,
+    /// For the layer that reads PROXY headers, which does not see the settings of a core.
+    pub proxy_networks: RwLock<ProxyNetworks>,
+}
+
+impl Node {
+    pub fn is_proxy(&self, peer: SocketAddr) -> bool {
+        self.proxy_networks.read().unwrap_or_else(PoisonError::into_inner).contains(peer)
+    }
+
+    pub fn set_proxy_networks(&self, networks: &ProxyNetworks) {
+        self.proxy_networks.write().unwrap_or_else(PoisonError::into_inner).clone_from(networks);
+    }
 }
 
 impl Default for Node {
@@ -39,6 +53,7 @@ impl Default for Node {
             lead_history: OnceLock::new(),
             messages: MessageClock::default(),
             cluster_version: AtomicU16::new(0),
+            proxy_networks: RwLock::default(),
         }
     }
 }

@@ -123,6 +123,12 @@ fn config_set(
             "more than 16 databases need cluster version 12. See quoring-ctl raise-version";
         return reply_set_error(connection, settings::DATABASES, reason);
     }
+    if candidate.proxy_networks.contains(connection.peer)
+        && !context.config.proxy_networks.contains(connection.peer)
+    {
+        let reason = "it includes this client's address, which could then not connect again";
+        return reply_set_error(connection, base::proxy::SETTING, reason);
+    }
     let (resident_bytes, system_bytes) = context.host.memory_bytes();
     if let Some((name, _)) =
         changes.iter().find(|(name, _)| ["tiering", "incremental-checkpoints"].contains(&&**name))

@@ -268,6 +268,8 @@ fn set_config_values(Core { context, .. }: &mut Core, values: &[(String, Vec<u8>
         let _ = context.config.set_bytes(name, value);
         if name == PASSWORD {
             context.auth.users.set_requirepass(context.config.requirepass.as_deref());
+        } else if name == base::proxy::SETTING {
+            context.shared.set_proxy_networks(&context.config.proxy_networks);
         }
     }
 }

@@ -136,6 +136,14 @@ static CLIENTS: &[Setting] = &[
         Text(|c, v| put(&mut c.protected_mode, switch(v))),
     ),
     Setting::new(
+        crate::proxy::SETTING,
+        "NETWORK…",
+        "Addresses or networks of load balancers, whose connections must begin with a PROXY header",
+        |c| c.proxy_networks.to_string(),
+        Text(|c, v| put(&mut c.proxy_networks, crate::proxy::ProxyNetworks::parse(v))),
+    )
+    .changes(Always),
+    Setting::new(
         "enable-debug-command",
         "no|yes|local",
         "Who may use DEBUG; `local`: clients on this machine",
