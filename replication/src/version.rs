@@ -19,6 +19,7 @@
 //! | 12 | the password for copies; deletions of missing keys; logged messages; fences |
 //! | | arrays; vector sets; sets with deadlines |
 //! | | databases above 15, and databases that are closed one by one |
+//! | | users with limits |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -43,6 +44,8 @@ impl Version {
     pub const SEAMLESS_FAILOVER: Version = Version(12);
     /// There may be more than 16 databases, and each can be closed by itself.
     pub const DATABASES: Version = Version(12);
+    /// Users may have the rules `maxclients=` and `maxrate=`.
+    pub const USER_LIMITS: Version = Version(12);
 
     /// Encodes the version minus 1.
     pub fn encode(self) -> [u8; 2] {

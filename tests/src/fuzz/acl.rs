@@ -16,6 +16,7 @@ const RULES: &str = "on off nopass resetpass reset clearselectors skip-sanitize-
     allkeys resetkeys ~* ~a ~a* ~[ab] ~ %R~* %W~* %RW~* %R~a* %w~b %R allchannels resetchannels \
     &* &a &a* & alldbs resetdbs db=0 db=1,2 db=99 +@all +@all -@all allcommands +select|1 +get|a \
     resetlogin login=password login=iam login=certificate login=jwt:a login=jwt:a:b:* \
+    maxclients=3 maxclients=0 maxrate=1000000000 maxrate=-1 \
     +debug|object -module|load -ft.search +@json ( ) (+@all ~a) \
     #ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb";
 const ARGUMENTS: &str =

@@ -27,6 +27,12 @@ impl Record {
         (name.into(), Some(self.encode().into()))
     }
 
+    /// Whether an edit stores a user with limits, which a node of cluster version 11 cannot read.
+    pub fn has_limits((name, bytes): &Edit) -> bool {
+        let user = bytes.as_ref().and_then(|bytes| Record::decode(name, bytes).user);
+        user.is_some_and(|user| user.limits.are_set())
+    }
+
     /// The generation in the record of a deleted user.
     pub fn deletion_in(bytes: &[u8]) -> Option<u64> {
         str::from_utf8(bytes.strip_suffix(b" 0 -")?).ok()?.parse().ok()
@@ -69,7 +75,8 @@ mod tests {
     fn encoding_matches_documented_format() {
         let vector = b"2 0 - on nopass sanitize-payload ~a:* resetchannels -@all +get";
         let newer_command = [&vector[..], b" -newer"].concat();
-        for bytes in [&vector[..], b"7 0 -", &newer_command] {
+        let limits = b"3 0 - on sanitize-payload maxclients=9 maxrate=50 resetchannels -@all";
+        for bytes in [&vector[..], b"7 0 -", &newer_command, limits] {
             assert_eq!(Record::decode(b"u", bytes).encode(), bytes);
         }
         assert_eq!((Record::deletion_in(b"7 0 -"), Record::deletion_in(vector)), (Some(7), None));

@@ -5,7 +5,8 @@
 use engine::settings::VisibleKeys;
 
 use super::error::{
-    NO_HASH, NO_SUCH_PASSWORD, RuleError, SYNTAX, TAKES_NO_PASSWORD, UNMATCHED, Why, push_bounded,
+    NO_HASH, NO_LIMIT, NO_SUCH_PASSWORD, RuleError, SYNTAX, TAKES_NO_PASSWORD, UNMATCHED, Why,
+    push_bounded,
 };
 use super::method::{self, Method};
 use super::password::{Hash, Passwords};
@@ -27,10 +28,32 @@ pub struct User {
     pub method: Method,
     /// Empty unless the method uses passwords.
     pub passwords: Passwords,
+    pub limits: Limits,
     /// `skip-sanitize-payload`. It is reported but has no effect: RESTORE checks every payload.
     skips_sanitizing: bool,
     pub root: Selector,
     pub selectors: Vec<Selector>,
+}
+
+/// The rules `maxclients=N` and `maxrate=N`, which each node enforces by itself. 0 is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    pub clients_max: u32,
+    /// Commands per second.
+    pub rate_max: u32,
+}
+
+impl Limits {
+    #[inline]
+    pub fn are_set(self) -> bool {
+        self.clients_max | self.rate_max != 0
+    }
+
+    /// The name and the value of each limit that is set.
+    pub fn rules(self) -> impl Iterator<Item = (&'static str, u32)> {
+        let all = [("maxclients", self.clients_max), ("maxrate", self.rate_max)];
+        all.into_iter().filter(|(_, value)| *value > 0)
+    }
 }
 
 impl User {
@@ -42,6 +65,7 @@ impl User {
             is_enabled: false,
             method: Method::Unset,
             passwords: Passwords::OneOf(Vec::new()),
+            limits: Limits::default(),
             skips_sanitizing: false,
             root: Selector::new(options),
             selectors: Vec::new(),
@@ -119,6 +143,7 @@ impl User {
         let mut parts: Vec<Vec<u8>> = self.flags().into_iter().map(Vec::from).collect();
         parts.extend(self.passwords.hashes().iter().map(|hash| format!("#{hash}").into_bytes()));
         parts.extend(self.method.describe().map(|text| [method::RULE, &text].concat()));
+        parts.extend(self.limits.rules().map(|(name, value)| format!("{name}={value}").into()));
         parts.push(self.root.describe());
         parts.extend(self.selectors.iter().map(|it| [&b"("[..], &it.describe(), b")"].concat()));
         parts.join(&b' ')
@@ -143,6 +168,12 @@ impl User {
                 if !self.method.takes_password() {
                     self.passwords = Passwords::OneOf(Vec::new());
                 }
+            }
+            lower if let Some(value) = lower.strip_prefix(b"maxclients=") => {
+                self.limits.clients_max = parse_limit(value)?
+            }
+            lower if let Some(value) = lower.strip_prefix(b"maxrate=") => {
+                self.limits.rate_max = parse_limit(value)?
             }
             b"nopass" | [b'>' | b'#', ..] if !self.method.takes_password() => {
                 return Err(TAKES_NO_PASSWORD);
@@ -200,6 +231,11 @@ pub fn sets_passwords(rule: &[u8]) -> bool {
         rule.to_ascii_lowercase().as_slice(),
         b"nopass" | b"resetpass" | b"reset" | [b'>' | b'<' | b'#' | b'!', ..]
     )
+}
+
+fn parse_limit(text: &[u8]) -> Result<u32, Why> {
+    let number = engine::number::parse_i64(text).filter(|it| (0..=1_000_000_000).contains(it));
+    number.map(|it| it as u32).ok_or(NO_LIMIT)
 }
 
 fn join_selectors<'a>(

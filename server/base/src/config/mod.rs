@@ -302,6 +302,7 @@ pub struct MetricsPort {
     pub port: u16,
     /// `None`: as `bind`.
     pub bind: Option<Vec<IpAddr>>,
+    pub shows_users: bool,
 }
 
 /// The thresholds for large commands, which run on a background thread, and for large strings.

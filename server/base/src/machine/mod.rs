@@ -1,7 +1,7 @@
 //! The interface between a core (a deterministic state machine) and the runtime or a simulator.
 //!
 //! - [`io`]: inputs and outputs. [`host`]: synchronous calls. [`known_peers`]: peer identities.
-//! - [`node`], with [`totals`] and [`messages`]: the state that the cores share.
+//! - [`node`], with [`totals`], [`accounts`] and [`messages`]: the state that the cores share.
 //! - [`line_rate`]: log rate limiting. [`rdb_transfer`]: the reply to SYNC.
 //! - [`exchange`]: MIGRATE's requests. [`founding`]: a standalone server becomes a cluster.
 //! - [`tls`]: TLS settings and statistics. [`large`]: work for a background thread.
@@ -9,6 +9,7 @@
 //! - [`online_split`]: what a node stores about splits. [`busy`]: long turns.
 //! - [`file_watch`]: the files that a restart needs. [`doubles`]: stand-ins for tests.
 
+pub mod accounts;
 pub mod audit;
 pub mod busy;
 pub mod doubles;

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use engine::keyspace::LeadHistory;
 use engine::keyspace::series::links::LinkTable;
 
+use super::accounts::Accounts;
 use super::busy::BusyNodes;
 use super::messages::MessageClock;
 use super::totals::NodeTotals;
@@ -20,6 +21,7 @@ pub struct Node {
     pub client_counts: Arc<ClientCounts>,
     pub busy_nodes: BusyNodes,
     pub totals: NodeTotals,
+    pub accounts: Accounts,
     /// The compaction rules that connect time series of different slots.
     pub series_links: Arc<LinkTable>,
     /// With spread leaders: the shards that this node has led, for the cursors of scans.
@@ -49,6 +51,7 @@ impl Default for Node {
             client_counts: Arc::default(),
             busy_nodes: BusyNodes::default(),
             totals: NodeTotals::default(),
+            accounts: Accounts::default(),
             series_links: Arc::default(),
             lead_history: OnceLock::new(),
             messages: MessageClock::default(),

@@ -234,7 +234,7 @@ fn write_bulk_array(reply: &mut Reply<'_>, texts: impl ExactSizeIterator<Item = 
 fn write_user(reply: &mut Reply<'_>, user: &User) {
     let (flags, root) = (user.flags(), selector_fields(&user.root));
     let method = user.method.describe();
-    reply.map(3 + root.len() + usize::from(method.is_some()));
+    reply.map(3 + root.len() + usize::from(method.is_some()) + user.limits.rules().count());
     reply.bulk(b"flags");
     reply.set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
@@ -250,6 +250,10 @@ fn write_user(reply: &mut Reply<'_>, user: &User) {
     if let Some(method) = method {
         reply.bulk(b"login");
         reply.bulk(&method);
+    }
+    for (name, value) in user.limits.rules() {
+        reply.bulk(name.as_bytes());
+        reply.integer(value.into());
     }
 }
 

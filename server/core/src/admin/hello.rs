@@ -10,7 +10,6 @@ use super::client::{check_name, set_name};
 use super::login::{credentials_of, log_in};
 use super::modules::write_modules;
 use crate::connection::Connection;
-use crate::connection::login::Login;
 use crate::connection::session::SessionChange;
 use crate::context::Context;
 use crate::replica::Replication;
@@ -135,7 +134,7 @@ pub(crate) fn apply_login(context: &Context, connection: &mut Connection, args: 
     let Ok(spec) = find_command(args) else { return false };
     if let Some((name, _)) = credentials_of(spec, args) {
         let Some(user) = context.auth.users.get(name) else { return false };
-        connection.change_session(SessionChange::Login(Login::new(user, true)));
+        connection.change_session(SessionChange::Login(context.login_as(user)));
     }
     if matches!(spec.run, Run::Server(ServerCommand::Hello))
         && let Ok(Hello { protocol, name, .. }) = Hello::parse(&Vec::from_iter(args.iter_from(0)))

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
+use base::machine::accounts::Count;
 use engine::args::Args;
 
 use super::replication::info_replication;
@@ -44,6 +45,7 @@ const SECTIONS: &[&str] = &[
     "modules",
     "search",
     "commandstats",
+    "userstats",
     "errorstats",
     "latencystats",
     "cluster",
@@ -53,7 +55,7 @@ const SECTIONS: &[&str] = &[
 
 /// Sections shown only when requested by name, or with `all` or `everything`.
 const NON_DEFAULT_SECTIONS: &[&str] =
-    &["search", "stages", "commandstats", "latencystats", "keysizes"];
+    &["search", "stages", "commandstats", "userstats", "latencystats", "keysizes"];
 
 /// The clock of Redis's LRU has seconds in 24 bits.
 const LRU_CLOCK_MAX: i64 = (1 << 24) - 1;
@@ -104,10 +106,11 @@ pub(crate) fn requested_sections(args: Args<'_>) -> Vec<String> {
 }
 
 /// The sections for the metrics port. The fields of `hotkeys` and `keysizes` are not metrics.
-pub(crate) fn metrics_sections() -> Vec<String> {
+pub(crate) fn metrics_sections(context: &Context) -> Vec<String> {
     SECTIONS
         .iter()
         .filter(|section| !["hotkeys", "keysizes"].contains(section))
+        .filter(|section| **section != "userstats" || context.config.metrics.shows_users)
         .map(|section| (*section).to_owned())
         .collect()
 }
@@ -168,6 +171,7 @@ pub(crate) fn info_text(
                 if is_at_core_port { "quoring_at_core_port:1\r\n" } else { "" }
             ),
             "commandstats" => info_commandstats(&totals.calls),
+            "userstats" => info_userstats(context),
             "errorstats" => totals.errors.info(),
             "latencystats" => {
                 info_latencystats(&totals.histograms, &context.config.latency_percentiles)
@@ -231,6 +235,33 @@ fn info_hotkeys(context: &Context) -> String {
         format!("hotkeys-tracking-active:{active}\r\nhotkeys-cmd-cpu-time:0\r\n")
     });
     format!("# Hotkeys\r\n{}", lines.unwrap_or_default())
+}
+
+/// A user's name is percent-encoded, since it may contain the separators of INFO.
+fn info_userstats(context: &Context) -> String {
+    let encode = |byte: &u8| match byte.is_ascii_alphanumeric() || b"-_.@".contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let mut text = String::from("# Userstats\r\n");
+    for (name, account) in context.shared.accounts.all() {
+        let Some(user) = context.auth.users.get(&name) else { continue };
+        text += &format!(
+            "userstat_{}:connections={},calls={},usec={},net_input_bytes={},net_output_bytes={},\
+             delayed_calls={},rejected_connections={},maxclients={},maxrate={}\r\n",
+            name.iter().map(encode).collect::<String>(),
+            account.connections(),
+            account.get(Count::Calls),
+            account.get(Count::Nanoseconds) / 1_000,
+            account.get(Count::BytesIn),
+            account.get(Count::BytesOut),
+            account.get(Count::DelayedCalls),
+            account.get(Count::RejectedConnections),
+            user.limits.clients_max,
+            user.limits.rate_max,
+        );
+    }
+    text
 }
 
 fn info_tls(context: &Context) -> String {

@@ -7,6 +7,7 @@ use base::acl::password::Passwords;
 use base::acl::table::WRONG_PASSWORD;
 use base::acl::token::{Rejection, is_like_token, reject};
 use base::acl::user::{DEFAULT, User};
+use base::machine::accounts::Count;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
@@ -14,7 +15,7 @@ use engine::command::spec::CommandSpec;
 use super::permissions::report_denial;
 use super::tokens::{self, VerifiedToken};
 use crate::connection::Connection;
-use crate::connection::login::Login;
+use crate::connection::meter::TOO_MANY_CLIENTS;
 use crate::connection::session::SessionChange;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
@@ -55,7 +56,17 @@ pub(crate) fn log_in(
     }
     match authenticate(context, name, password, in_exec) {
         Ok((user, token)) => {
-            connection.change_session(SessionChange::Login(Login::new(&user, true)));
+            let login = context.login_as(&user);
+            // EXEC may run on another node. Its client is refused at its next command instead.
+            if !in_exec && !connection.is_sentinel && !connection.meter.has_room_for(&login) {
+                login.account.add(Count::RejectedConnections, 1);
+                context.audit_client("login-refused", connection, |line| {
+                    let detail = "the user has its maximum number of connections";
+                    line.text("name", name).text("reason", "maxclients").text("detail", detail)
+                });
+                return Err(TOO_MANY_CLIENTS);
+            }
+            connection.change_session(SessionChange::Login(login));
             token.iter().for_each(|token| tokens::schedule_expiry(context, connection, token));
             context.audit_client("login", connection, |line| {
                 let line = line.text("method", user.method.name());
@@ -91,7 +102,7 @@ pub(crate) fn log_in_by_certificate(
     let is_eligible =
         |user: &User| user.is_enabled && !user.is_open() && user.method.takes_certificate();
     if let Some(user) = candidates.find(|user| is_eligible(user)) {
-        connection.change_session(SessionChange::Login(Login::new(user, true)));
+        connection.change_session(SessionChange::Login(context.login_as(user)));
         return context.audit_client("login", connection, |it| it.text("method", "certificate"));
     }
     let name = names.first().map_or(&[][..], AsRef::as_ref);

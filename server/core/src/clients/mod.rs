@@ -143,6 +143,7 @@ impl Clients {
         }
         connection.login.is_proven |=
             connection.is_sentinel && !context.config.discovery.sentinel_auth;
+        connection.update_meter();
         let is_full = !self.connections.try_admit(context.clients_max());
         let is_protected = context.config.is_closed_to(&context.auth.users, peer.ip());
         let is_stopping = context.lifecycle.is_draining()

@@ -83,8 +83,8 @@ pub(crate) struct WaitingRoom {
     deadlines: BTreeSet<(u64, u64)>,
     paused: Vec<ConnId>,
     awaiting_leader: Vec<ConnId>,
-    /// Delayed logins, by the end of the delay and the client's id.
-    delayed_logins: BTreeMap<(u64, u64), ConnId>,
+    /// Delayed logins and commands, by the end of the delay and the client's id.
+    delayed: BTreeMap<(u64, u64), ConnId>,
     /// Clients whose wait condition is checked every turn.
     polled: Vec<ConnId>,
     /// Clients whose operations need other cores, until the end of the turn.
@@ -130,8 +130,8 @@ impl WaitingRoom {
             }
             Waiting::Pause { .. } => self.paused.push(conn),
             Waiting::Lead { .. } => self.awaiting_leader.push(conn),
-            Waiting::Login { until_ns, .. } => {
-                self.delayed_logins.insert((*until_ns, connection.client_id), conn);
+            Waiting::Login { until_ns, .. } | Waiting::Rate { until_ns, .. } => {
+                self.delayed.insert((*until_ns, connection.client_id), conn);
             }
             Waiting::Release { .. }
             | Waiting::Publishing
@@ -160,8 +160,8 @@ impl WaitingRoom {
                     self.deadlines.remove(&(*at_ns, *ticket));
                 }
             }
-            Waiting::Login { until_ns, .. } => {
-                self.delayed_logins.remove(&(*until_ns, connection.client_id));
+            Waiting::Login { until_ns, .. } | Waiting::Rate { until_ns, .. } => {
+                self.delayed.remove(&(*until_ns, connection.client_id));
             }
             Waiting::Pause { .. } => self.paused.retain(|conn| *conn != connection.id),
             _ => {}
@@ -238,15 +238,15 @@ impl WaitingRoom {
     }
 
     pub(crate) fn next_deadline_ns(&self) -> Option<u64> {
-        let login = self.delayed_logins.first_key_value().map(|(key, _)| key);
-        self.deadlines.first().into_iter().chain(login).map(|(at_ns, _)| *at_ns).min()
+        let delay = self.delayed.first_key_value().map(|(key, _)| key);
+        self.deadlines.first().into_iter().chain(delay).map(|(at_ns, _)| *at_ns).min()
     }
 
-    /// Wakes logins whose delay is over. Only a few a turn: each may check a signature.
+    /// Wakes clients whose delay is over. Only a few a turn: a login may check a signature.
     #[inline]
-    pub(crate) fn wake_logins(&mut self, now_ns: u64) {
+    pub(crate) fn wake_delayed(&mut self, now_ns: u64) {
         for _ in 0..TOKEN_CHECKS_PER_TURN_MAX {
-            let due = self.delayed_logins.first_entry().filter(|it| it.key().0 <= now_ns);
+            let due = self.delayed.first_entry().filter(|it| it.key().0 <= now_ns);
             let Some(first) = due else { break };
             self.ready.push_back(ReadyWork::Client(first.remove()));
         }

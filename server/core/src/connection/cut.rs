@@ -42,7 +42,8 @@ impl Connection {
     pub(crate) fn cut_at_boundary(&mut self, long_word_bytes_min: usize) {
         let is_at_boundary = self.may_run()
             || self.waiting.is_blocked()
-            || matches!(self.waiting, Waiting::Tunnel { .. } | Waiting::Pause { .. });
+            || matches!(self.waiting, Waiting::Tunnel { .. } | Waiting::Pause { .. })
+            || matches!(self.waiting, Waiting::Rate { .. });
         if !is_at_boundary
             || self.is_in_transaction()
             || self.replays_own()

@@ -6,6 +6,7 @@ use base::acl::check::Request;
 use base::acl::user::User;
 use base::config::disabled_commands::DisabledCommands;
 use base::loading::ClosedDatabases;
+use base::machine::accounts::Account;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::property::Property;
 
@@ -37,6 +38,8 @@ impl Bars {
 pub struct Login {
     /// Replaced whenever the core's users change.
     user: Arc<User>,
+    /// The user's account on this node.
+    pub(crate) account: Arc<Account>,
     is_limited: bool,
     bars: Option<Arc<Bars>>,
     /// Whether the client has authenticated. If not, the user is `default`.
@@ -50,9 +53,10 @@ pub struct Login {
 }
 
 impl Login {
-    pub fn new(user: &Arc<User>, is_proven: bool) -> Login {
+    pub(crate) fn new(user: &Arc<User>, account: Arc<Account>, is_proven: bool) -> Login {
         Login {
             user: Arc::clone(user),
+            account,
             is_limited: user.is_limited(),
             bars: None,
             is_proven,

@@ -9,6 +9,7 @@ mod held_messages;
 mod kept;
 pub mod listener;
 pub mod login;
+pub(crate) mod meter;
 pub(crate) mod order;
 pub mod pieces;
 pub mod presented_role;
@@ -82,6 +83,7 @@ pub struct Connection {
     pub db: u16,
     pub protocol: Protocol,
     pub login: Login,
+    pub(crate) meter: meter::Meter,
     pub transaction: Option<Transaction>,
     pub watched: Watched,
     /// `None` without subscriptions.
@@ -195,6 +197,7 @@ impl Connection {
             db: 0,
             protocol: Protocol::Resp2,
             login,
+            meter: Default::default(),
             transaction: None,
             watched: Watched::default(),
             subscriptions: None,
@@ -556,6 +559,7 @@ impl Connection {
             Waiting::Nothing
             | Waiting::Nodes(_)
             | Waiting::Pause { .. }
+            | Waiting::Rate { .. }
             | Waiting::Release { .. }
             | Waiting::Tunnel { .. } => false,
             Waiting::Login { .. } => self.sync.is_running,

@@ -57,6 +57,10 @@ impl Connection {
                 || Fault::SessionChangedEarly.is_injected(),
             "the session changes before the leader has answered the earlier commands"
         );
+        let changes_user = matches!(change, Login(_) | Rights(_) | Reset(_));
+        if changes_user {
+            self.report_load();
+        }
         match change {
             Database(db) => self.select(db),
             Protocol(protocol) => self.protocol = protocol,
@@ -82,6 +86,9 @@ impl Connection {
                     *self.flag_mut(flag) = false;
                 }
             }
+        }
+        if changes_user {
+            self.update_meter();
         }
         if let Some(tunnel) = &mut self.tunnel {
             tunnel.session_stale = true;

@@ -39,6 +39,8 @@ pub enum Waiting {
     /// Its login waits, after failures from its address, or for the check of its token.
     /// SYNC schedules its commands this way too.
     Login { command: OwnedArgs, until_ns: u64 },
+    /// Its command waits because of its user's `maxrate`, which was `rate` then.
+    Rate { command: OwnedArgs, until_ns: u64, rate: u32 },
     /// Its next command waits until its messages are published, and subscribers have no backlog.
     Publishing,
     /// It waits for the connection that proxies it to the leader.
@@ -77,6 +79,7 @@ impl Waiting {
         match self {
             Waiting::Pause { command }
             | Waiting::Login { command, .. }
+            | Waiting::Rate { command, .. }
             | Waiting::Release { command } => Some(command),
             _ => None,
         }
@@ -101,6 +104,7 @@ impl Waiting {
             | Waiting::Release { command }
             | Waiting::Pause { command }
             | Waiting::Login { command, .. }
+            | Waiting::Rate { command, .. }
             | Waiting::Tunnel { command: Some(command), .. } => command.memory_bytes(),
             _ => 0,
         }

@@ -1,9 +1,12 @@
 //! A core's authentication state: ACL users, tokens, failed logins and the ACL LOG.
 
+use std::sync::Arc;
+
 use base::acl::failures::Failures;
 use base::acl::lines::UserLines;
 use base::acl::log::Log;
 use base::acl::table::Users;
+use base::acl::user::User;
 
 use super::tokens::Tokens;
 use crate::connection::Connection;
@@ -43,9 +46,14 @@ impl Auth {
 }
 
 impl super::Context {
+    pub(crate) fn login_as(&self, user: &Arc<User>) -> Login {
+        Login::new(user, self.shared.accounts.open(&user.name), true)
+    }
+
     /// The login of a new connection.
     pub(crate) fn initial_login(&self) -> Login {
-        let mut login = Login::new(self.auth.users.default_user(), self.auth.users.is_open());
+        let mut login = self.login_as(self.auth.users.default_user());
+        login.is_proven = self.auth.users.is_open();
         login.set_bars(self.bars.as_ref());
         login
     }

@@ -2,6 +2,7 @@
 //! HOTKEYS.
 
 use base::limits::{COMMAND_NS, TURN_CPU_PERIOD_NS, TURN_WARNED_NS, TURN_WARNING_PERIOD_NS};
+use base::machine::accounts::AccountId;
 use base::machine::io::ConnId;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
@@ -10,6 +11,7 @@ use engine::command::spec::flag::{FAST, SKIP_SLOWLOG};
 use super::Context;
 use crate::connection::Connection;
 use crate::mesh::message::Message;
+use crate::mesh::routing::forward::ForwardedHead;
 use crate::metrics::calls::CallSlot;
 use crate::metrics::counters::Counter;
 use crate::metrics::hotkeys::{HotkeysRequest, Tracker};
@@ -33,8 +35,25 @@ pub(crate) struct Started {
 #[derive(Clone, Copy)]
 pub(crate) enum LoggedClient<'a> {
     Local(&'a Connection),
-    Remote { core: u16, conn: ConnId },
+    Remote { core: u16, conn: ConnId, account: AccountId },
     Gone,
+}
+
+impl LoggedClient<'_> {
+    /// The client of a command that `core` has sent here.
+    #[inline]
+    pub(crate) fn remote(core: u16, head: &ForwardedHead) -> Self {
+        LoggedClient::Remote { core, conn: head.conn, account: head.account }
+    }
+
+    #[inline]
+    fn account(self) -> Option<AccountId> {
+        match self {
+            LoggedClient::Local(connection) => Some(connection.meter.account_id),
+            LoggedClient::Remote { account, .. } => Some(account),
+            LoggedClient::Gone => None,
+        }
+    }
 }
 
 impl Context {
@@ -92,13 +111,13 @@ impl Context {
         client: LoggedClient<'_>,
     ) {
         let slow = match timing {
-            Some(timing) => self.record_command(timing, spec, args, reply_bytes),
+            Some(timing) => self.record_command(timing, spec, args, reply_bytes, client.account()),
             None if reply_bytes < self.measures.logged_bytes_min => return,
             None => self.record_cost(self.host.monotonic_ns(), 0, spec, args, reply_bytes),
         };
         match (slow, client) {
             (Some(slow), LoggedClient::Local(connection)) => self.log_slow(connection, slow),
-            (Some(slow), LoggedClient::Remote { core, conn }) => {
+            (Some(slow), LoggedClient::Remote { core, conn, .. }) => {
                 self.outbox.send(core, Message::SlowCommand { conn, slow: Box::new(slow) })
             }
             (None, _) | (_, LoggedClient::Gone) => {}
@@ -107,15 +126,23 @@ impl Context {
 
     /// Records a command's duration. Returns a log entry if the command was slow or large.
     #[cold]
-    pub(crate) fn record_command(
+    fn record_command(
         &mut self,
         timing: Timing,
         spec: &'static CommandSpec,
         args: Args<'_>,
         reply_bytes: usize,
+        account: Option<AccountId>,
     ) -> Option<SlowCommand> {
         let ns = self.host.monotonic_ns().saturating_sub(timing.began_ns);
         self.measures.add_time(spec, timing.is_sample, ns);
+        // A script's time includes its calls, and that of EXEC includes its commands.
+        if let Some(account) = account
+            && !self.settings.is_in_script
+            && !spec.has(SKIP_SLOWLOG)
+        {
+            self.measures.add_user_time(account, timing.is_sample, ns);
+        }
         // Charge a slow command as the number of commands that would fit in its time.
         let command_equivalents = (ns / COMMAND_NS) as usize;
         self.budget.spend_time(command_equivalents);

@@ -332,7 +332,7 @@ impl Core {
     pub(crate) fn run_housekeeping(&mut self) {
         self.end_pause_if_over();
         self.run_ready();
-        self.waiting.wake_logins(self.context.now.mono_ns);
+        self.waiting.wake_delayed(self.context.now.mono_ns);
         if self.scatters.is_active {
             self.route_operations();
         }

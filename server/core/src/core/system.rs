@@ -222,4 +222,5 @@ fn apply_records(core: &mut Core, was_stale: bool) {
     for conn in users::apply_user_records(&mut core.context, &mut core.clients, previous_users) {
         core.kill_connection(conn);
     }
+    core.apply_user_limits();
 }

@@ -2,6 +2,7 @@
 
 mod capacity;
 pub(crate) mod checks;
+mod limits;
 pub(crate) mod spread;
 
 use std::borrow::Cow;
@@ -60,6 +61,9 @@ impl Core {
         }
         if self.pubsub.observes_commands {
             self.observe_command(connection, args);
+        }
+        if connection.meter.limits.are_set() && !self.is_within_limits(connection, args) {
+            return;
         }
         self.check_and_admit(connection, args);
     }

@@ -125,9 +125,7 @@ impl Recipient<'_> {
     pub(super) fn logged_client(&self) -> LoggedClient<'_> {
         match self {
             Recipient::Client(connection) => LoggedClient::Local(connection),
-            Recipient::Remote { core, head, .. } => {
-                LoggedClient::Remote { core: *core, conn: head.conn }
-            }
+            Recipient::Remote { core, head, .. } => LoggedClient::remote(*core, head),
         }
     }
 

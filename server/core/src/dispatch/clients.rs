@@ -175,6 +175,9 @@ impl Core {
 
     /// Handles end of input: runs the remaining commands, and closes after the last reply.
     fn handle_end_of_input(&mut self, connection: &mut Connection, has_commands: bool) {
+        if matches!(connection.waiting, Waiting::Rate { .. }) {
+            self.drop_delayed_commands(connection);
+        }
         if connection.may_run() && (!has_commands || Fault::DropsAtEnd.is_injected()) {
             match connection.is_tunnel_busy() {
                 true => self.waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty)),
@@ -495,6 +498,7 @@ impl Core {
             let ticket = self.context.next_ticket();
             self.context.request_from_other_cores(ticket, &CoreRequest::AbandonExport(id));
         }
+        connection.report_load();
         self.clients.connections.on_closed(&connection);
         self.context.outputs.push(Output::Close { conn });
     }

@@ -19,6 +19,7 @@ use crate::metrics::snapshot::{KeyCounts, Snapshot, TtlSums};
 impl Core {
     pub(crate) fn stats_snapshot(&mut self) -> Snapshot {
         self.record_totals();
+        self.report_user_load();
         let Core { context, store, memory, replication, waiting, .. } = self;
         memory.update_all_usage(context, store, self.clients.connections.bytes());
         let mut effect_bytes = 0;
@@ -132,8 +133,15 @@ impl Core {
         );
     }
 
+    fn report_user_load(&mut self) {
+        self.clients.connections.iter_mut().for_each(Connection::report_load);
+        self.context.shared.accounts.add_times(&mut self.context.measures.user_times_ns);
+    }
+
     pub(crate) fn reset_stats(&mut self) {
         self.record_totals();
+        self.report_user_load();
+        self.context.shared.accounts.reset_counts();
         self.context.shared.totals.reset_events();
         self.context.shared.totals.reset_excess();
         self.memory.defrag.reset_stats();

@@ -2,14 +2,19 @@
 
 use base::acl::lines::UserLines;
 use base::acl::password::Hash;
+use base::acl::record::Record;
 use engine::args::Args;
 use engine::error::{CommandError, CommandResult};
 use engine::system::Section;
+use replication::version::Version;
 
 use crate::admin::acl_command::changes_of;
 use crate::admin::audit::audit_users;
 use crate::connection::Connection;
 use crate::core::{Core, system};
+
+const LIMITS_NEED_VERSION: &str = "ERR The rules maxclients and maxrate need cluster version 12. \
+    Upgrade all nodes, and run quoring-ctl raise-version";
 
 /// Identifies an ACL SETUSER together with the record that it has left.
 fn digest(args: Args<'_>, record: &[u8]) -> Hash {
@@ -37,6 +42,10 @@ pub(super) fn change_users(
         }
     }
     let result = changes.and_then(|(edits, loaded)| {
+        if core.context.lacks_version(Version::USER_LIMITS) && edits.iter().any(Record::has_limits)
+        {
+            return Err(CommandError::new(LIMITS_NEED_VERSION));
+        }
         let count = edits.iter().filter(|(_, record)| record.is_some()).count();
         system::edit(core, Section::Users, edits.clone())?;
         remember_lines(core, loaded)?;

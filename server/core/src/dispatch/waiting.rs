@@ -119,6 +119,7 @@ impl Core {
                 | Waiting::Lead { command }
                 | Waiting::Load { command }
                 | Waiting::Pause { command }
+                | Waiting::Rate { command, .. }
                 | Waiting::Tunnel { command: Some(command), .. } => {
                     self.check_and_admit(&mut connection, command.as_args());
                 }
@@ -143,10 +144,17 @@ impl Core {
     fn may_resume(&self, connection: &mut Connection) -> Option<bool> {
         Some(match connection.waiting {
             Waiting::Login { until_ns, .. } if self.context.now.mono_ns < until_ns => return None,
+            Waiting::Rate { until_ns, rate, .. }
+                if self.context.now.mono_ns < until_ns
+                    && rate == connection.meter.limits.rate_max =>
+            {
+                return None;
+            }
             Waiting::Order { .. } if connection.replies.order.forwarded_shard.is_some() => {
                 return None;
             }
             Waiting::Login { .. }
+            | Waiting::Rate { .. }
             | Waiting::Order { .. }
             | Waiting::Pause { .. }
             | Waiting::Lead { .. }
@@ -213,6 +221,10 @@ impl Core {
             Waiting::Nodes(wait) => {
                 cancel_node_wait(context, replication, &wait);
                 Some(with_rest(wait.command, wait.deadline_ns, context.now.mono_ns))
+            }
+            Waiting::Rate { rate, .. } => {
+                connection.login.account.refund(rate);
+                None
             }
             _ => None,
         }

@@ -256,6 +256,7 @@ mod tests {
 
     fn forward(outbox: &mut Outbox, to: u16, ticket: u64) {
         let head = ForwardedHead {
+            account: Default::default(),
             spec: engine::command::table::find(b"get").unwrap(),
             conn: ConnId { index: 0, generation: 0 },
             ticket,

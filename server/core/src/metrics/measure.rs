@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use base::config::Config;
+use base::machine::accounts::AccountId;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::category::STRING;
@@ -61,6 +62,8 @@ pub struct CommandMetrics {
     slow_batches: VecDeque<SlowBatch>,
     pub histograms: Histograms,
     pub calls: Calls,
+    /// By account: the time of commands that the account has not been given yet.
+    pub(crate) user_times_ns: Vec<u64>,
     /// By command; `None` without a metrics port.
     pub durations: Option<BTreeMap<&'static str, Durations>>,
     pub rates: Rates,
@@ -81,6 +84,14 @@ impl CommandMetrics {
             let calls = if is_sample { SAMPLED_EVERY } else { 1 };
             durations.entry(spec.full_name).or_default().add(ns, calls);
         }
+    }
+
+    #[inline]
+    pub(crate) fn add_user_time(&mut self, AccountId(id): AccountId, is_sample: bool, ns: u64) {
+        if self.user_times_ns.len() <= id as usize {
+            self.user_times_ns.resize(id as usize + 1, 0);
+        }
+        self.user_times_ns[id as usize] += if is_sample { ns * SAMPLED_EVERY } else { ns };
     }
 
     /// CONFIG RESETSTAT.

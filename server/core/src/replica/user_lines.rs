@@ -2,6 +2,7 @@
 //! 114). Runs on the coordinator (core 0).
 
 use base::acl::lines::{UserLines, forget_nodes};
+use base::acl::record::Record;
 use base::config::shared::password::PASSWORD_RECORD;
 use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Shard;
@@ -83,6 +84,10 @@ impl Replication {
             return Ok(());
         }
         let edits = lines.user_edits(&context.auth.users, &records);
+        // An older node would take such a user for disabled. The lines are offered again.
+        if context.lacks_version(Version::USER_LIMITS) && edits.iter().any(Record::has_limits) {
+            return Ok(());
+        }
         shard.edit_system(&context.settings, Section::Users, edits.clone())?;
         for (name, _) in &edits {
             let user = String::from_utf8_lossy(name);

@@ -122,6 +122,8 @@ fn choose_route(
         () if is_contended && needed.len() == 1 => 0,
         () => COMMANDS_AHEAD_MAX,
     };
+    // A batch is booked after it has run, so it may hold at most one second of the user's rate.
+    let commands_max = commands_max.min(connection.meter.limits.rate_max.wrapping_sub(1) as usize);
     let input = ahead.peek(&core.context, connection, (commands_max, SCATTER_BYTES_MAX));
     let plan = can_scatter.then(|| BatchPlan::new(core, connection, (spec, args), (ahead, input)));
     let plan = plan.flatten().filter(|plan| needed.len() > 1 || plan.totals.input_commands > 0);

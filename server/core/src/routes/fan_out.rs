@@ -353,7 +353,7 @@ impl Core {
                     replication,
                     pubsub,
                     &sum,
-                    &metrics_sections(),
+                    &metrics_sections(context),
                     false,
                 );
                 ProbeResponse::Info(text, sum)

@@ -90,6 +90,14 @@ static SERVER: &[Setting] = &[
         Text(|c, v| put(&mut c.metrics.bind, (!v.is_empty()).then(|| addresses(v)).transpose())),
     ),
     Setting::new(
+        "metrics-by-user",
+        "yes|no",
+        "Let the metrics port show the load of each user, and so the names of the users",
+        |c| yes_no(c.metrics.shows_users),
+        Text(|c, v| put(&mut c.metrics.shows_users, switch(v))),
+    )
+    .changes(Always),
+    Setting::new(
         "dir",
         "DIRECTORY",
         "Data directory",

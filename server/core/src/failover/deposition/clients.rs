@@ -151,6 +151,7 @@ fn count_waiting(connection: &Connection) -> Option<(usize, usize)> {
         | Waiting::Key(_)
         | Waiting::Nodes(_)
         | Waiting::Release { .. }
+        | Waiting::Rate { .. }
         | Waiting::Pause { .. } => Some((1, 0)),
         Waiting::Scatter { .. } => Some((0, connection.replies.last_batch_replies()? - 1)),
         Waiting::Lead { .. }

@@ -1,5 +1,6 @@
 //! Commands on their way to the owner of their shard, and their answers.
 
+use base::machine::accounts::AccountId;
 use base::machine::io::ConnId;
 use engine::args::ArgsBatch;
 use engine::command::spec::CommandSpec;
@@ -25,6 +26,8 @@ pub struct ForwardedCommands {
 pub struct ForwardedHead {
     pub spec: &'static CommandSpec,
     pub conn: ConnId,
+    /// The user whose load the command's time adds to.
+    pub account: AccountId,
     pub ticket: u64,
     pub shard: u16,
     /// Location of `args[1]`, which is the key in nearly all commands.

@@ -3,7 +3,7 @@
 //! - `names`: the metric of each field. `page`: the exposition format.
 //!
 //! Invariant: a label value is a name defined in this program, or a number. Text from a client,
-//! script or file never becomes one.
+//! script or file never becomes one. The names of users do, with `metrics-by-user`.
 
 mod names;
 mod page;

@@ -159,8 +159,13 @@ pub(crate) const DESCRIPTIONS: &[(&str, &str)] = &[
 
 /// Fields with `key=value` lists: the field's prefix, and the label that distinguishes them. The
 /// label's value is the list item of that name, or else the rest of the field name.
-pub(super) const LISTS: &[(&str, &str)] =
-    &[("db", "db"), ("cmdstat_", "command"), ("quoring_peer", "node"), ("quoring_shard", "shard")];
+pub(super) const LISTS: &[(&str, &str)] = &[
+    ("db", "db"),
+    ("cmdstat_", "command"),
+    ("userstat_", "user"),
+    ("quoring_peer", "node"),
+    ("quoring_shard", "shard"),
+];
 
 /// Field prefix, list item, metric, help text.
 pub(crate) const PARTS: &[(&str, &str, &str, &str)] = &[
@@ -169,6 +174,13 @@ pub(crate) const PARTS: &[(&str, &str, &str, &str)] = &[
     ("cmdstat_", "calls", "command_calls_total", "Calls of a command"),
     ("cmdstat_", "rejected_calls", "command_rejected_total", "Calls that were not run"),
     ("cmdstat_", "failed_calls", "command_failed_total", "Calls that ended with an error"),
+    ("userstat_", "connections", "user_connections", "Connections of a user"),
+    ("userstat_", "calls", "user_calls_total", "Commands that a user has sent to this node"),
+    ("userstat_", "usec", "user_microseconds_total", "Time that a user's commands ran here"),
+    ("userstat_", "net_input_bytes", "user_received_bytes_total", "Bytes from a user"),
+    ("userstat_", "net_output_bytes", "user_sent_bytes_total", "Bytes to a user"),
+    ("userstat_", "delayed_calls", "user_delayed_calls_total", "Commands that maxrate delayed"),
+    ("userstat_", "rejected_connections", "user_rejected_total", "Refusals by a user's maxclients"),
     ("quoring_peer", "matched", "peer_entries_matched", "Raft entries replicated to a peer"),
     ("quoring_peer", "behind", "peer_entries_behind", "Replication lag of a peer in entries"),
     ("quoring_peer", "log_bytes", "peer_log_bytes_total", "Bytes sent to a node from the log"),

@@ -115,7 +115,7 @@ pub(super) fn finish(
         head.spec,
         args,
         out.len(),
-        LoggedClient::Remote { core: from, conn: head.conn },
+        LoggedClient::remote(from, &head),
     );
     match cold.fences.get_mut(&ticket) {
         Some(fence) => fence.reply = Some((out, shared)),

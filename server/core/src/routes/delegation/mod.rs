@@ -206,7 +206,7 @@ fn try_execute(core: &mut Core, delegation: &Delegation, held: &[u16]) -> Delega
         Ok(()) if job.logs_messages && delegation.defers_messages => DelegationResult::NotRun,
         Ok(()) => {
             if let Some(started) = started {
-                let client = LoggedClient::Remote { core: delegation.origin, conn: head.conn };
+                let client = LoggedClient::remote(delegation.origin, &head);
                 core.context.complete_command(started, head.spec, args, job.replies.len(), client);
             }
             core.drop_undo_logs(&job.touched);

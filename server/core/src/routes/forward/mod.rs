@@ -68,6 +68,7 @@ impl Core {
         shard: u16,
     ) -> ForwardedHead {
         ForwardedHead {
+            account: connection.meter.account_id,
             spec,
             conn: connection.id,
             ticket: connection.replies.origin.ticket(),

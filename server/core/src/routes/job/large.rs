@@ -370,7 +370,7 @@ pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
 }
 
 fn reply_to_forwarded(core: &mut Core, mut long_job: LongJob, from: u16, header: &ForwardedHead) {
-    long_job.count(&mut core.context, LoggedClient::Remote { core: from, conn: header.conn });
+    long_job.count(&mut core.context, LoggedClient::remote(from, header));
     let loan = core.take_job_loan(&mut long_job);
     core.run_trip(loan, |core, held| {
         core.drop_undo_logs(held);

@@ -506,6 +506,7 @@ impl Core {
         login.is_proven = true;
         let mut connection = Connection::new(conn, id, address, address, login, context.now);
         connection.speaker = Some(arrival.node);
+        connection.update_meter();
         connection.farewell = Some(CLOSE);
         let (out, _) = connection.replies.begin();
         out.extend_from_slice(&arrival.answer);

@@ -177,6 +177,9 @@ fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -
         _ => None,
     };
     let digits = letters.rsplit(|byte| !byte.is_ascii_digit()).next();
+    if user.name != connection.login.user().name {
+        connection.login.account = context.shared.accounts.open(&user.name);
+    }
     let changes = [
         SessionChange::Rights(Arc::clone(user)),
         SessionChange::Database(engine::command::parse::possible_database(args.at(1))?),

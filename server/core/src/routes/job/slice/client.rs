@@ -115,7 +115,7 @@ impl JobClient<'_> {
         match self {
             JobClient::Local(connection) => LoggedClient::Local(connection),
             JobClient::Remote { delegation, head, .. } => {
-                LoggedClient::Remote { core: delegation.origin, conn: head.conn }
+                LoggedClient::remote(delegation.origin, head)
             }
         }
     }
