@@ -2,48 +2,31 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use base::config::flags::Flags;
-use base::config::log_filter::{log_filter, log_targets};
 use base::config::{Durability, stored_tls};
 use base::directory::error::StartError;
-use runtime::log_output::LogOutput;
 use runtime::placement::Placement;
 use runtime::topology::Topology;
-use runtime::{purger, restart, supervisor};
+use runtime::{logging, purger, restart, supervisor};
 use server::startup;
 use storage::archive::rehearsal;
 use storage::segments::core_directories;
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::prelude::*;
 
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
 
 fn main() -> ExitCode {
     runtime::process::save_address_space();
-    match init_logging().and_then(|()| start(Flags::from_command_line())) {
+    match logging::init().map_err(StartError::from).and_then(|()| start(Flags::from_command_line()))
+    {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // stderr may be closed.
-            let _ = writeln!(std::io::stderr(), "quoring: {error}");
+            logging::fail(&error.to_string());
             ExitCode::FAILURE
         }
     }
-}
-
-fn init_logging() -> Result<(), StartError> {
-    let value = std::env::var_os("QUORING_LOG").map(|value| value.to_string_lossy().into_owned());
-    let filter: Targets = log_targets(log_filter(value.as_deref())?)
-        .parse()
-        .map_err(|error| format!("invalid QUORING_LOG: {error}"))?;
-    // The library would report a failed write with `eprintln!`, which would then panic.
-    let output =
-        tracing_subscriber::fmt::layer().with_writer(LogOutput::default).log_internal_errors(false);
-    tracing_subscriber::registry().with(output).with(filter).init();
-    Ok(())
 }
 
 fn start(flags: Flags) -> Result<(), StartError> {
@@ -59,6 +42,12 @@ fn start(flags: Flags) -> Result<(), StartError> {
     for (name, value) in restart::carried_settings() {
         config.set_bytes(&name, &value).map_err(|why| format!("{name}: {}", &*why))?;
     }
+    // The server reads the last line of a probe or a rehearsal, so those keep the plain format.
+    let is_child = restart::watch::is_probe()
+        || restart::is_probe()
+        || std::env::var_os(rehearsal::VARIABLE).is_some();
+    let settings = if is_child { Default::default() } else { config.logging };
+    logging::begin(settings, config.cluster.is_some() || config.join.is_some());
     // A rehearsal runs on the spare CPUs, and ignores the result.
     let placement = Placement::plan(&topology, config.cores, &config.cpus);
     if restart::watch::is_probe() {

@@ -24,7 +24,7 @@ use replication::log::device::Device;
 use super::process;
 use super::restart::Restart;
 use super::tls::{Acceptor, NodeTls};
-use super::{disk, timer};
+use super::{disk, logging, timer};
 
 /// State that the cores record for process exit.
 #[derive(Default)]
@@ -217,6 +217,14 @@ impl Host for Machine {
 
     fn note_setting(&self, name: &str, value: &[u8]) {
         self.exit_state.restart.note_setting(name, value);
+    }
+
+    fn change_logging(&self, settings: base::config::logging::Logging, sets_level: bool) {
+        logging::change(settings, sets_level);
+    }
+
+    fn note_role(&self, is_replica: bool) {
+        logging::note_role(is_replica);
     }
 
     fn probe_start(&self, number: u64) -> Option<Result<(), String>> {

@@ -21,7 +21,7 @@
 //! - [`turn_marks`]: the current turn of each core, for a watching thread.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
 //! - [`proxy`], [`tls`]: layers between driver and machine.
-//! - [`log_output`]: log lines, which can be lost.
+//! - [`logging`]: log lines, which can be lost.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
 //!   [`newest`]: detection of lost segments. [`disk`]: blocking reads at start, locks.
 //!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server, or [`growth`].
@@ -55,7 +55,7 @@ pub mod jobs;
 pub mod limits;
 mod listeners;
 mod load;
-pub mod log_output;
+pub mod logging;
 mod memory_guard;
 mod mesh;
 pub mod names;

@@ -104,7 +104,6 @@ pub static FIXED: &[Fixed] = fixed! {
     "lazyfree-lazy-user-del" = "yes";
     "lazyfree-lazy-user-flush" = "yes";
     "logfile" = "": "the log goes to standard error";
-    "loglevel" = "notice": "the environment's QUORING_LOG says what is logged";
     "masterauth" = "";
     "masteruser" = "";
     "min-replicas-to-write" = "0": "in a cluster each write waits for a majority";

@@ -10,7 +10,7 @@
 //! - [`redis_conf`], [`redis_flags`]: Redis's file format and command line.
 //! - `redis_files`: refuses a start beside Redis's data. [`unix_socket`]: its settings.
 //! - [`stored_tls`]: TLS settings that outlast a restart.
-//! - [`log_filter`]: log levels, set only by the environment.
+//! - [`logging`]: the level and format of the log. [`log_filter`]: levels by module.
 //! - [`rewrite`]: CONFIG REWRITE. [`nearest`]: suggestions for misspelled names.
 //! - [`memory_text`], [`output_limits`]: parsers for sizes and buffer limits.
 
@@ -29,6 +29,7 @@ pub mod healing;
 pub mod io_backend;
 pub mod join;
 pub mod log_filter;
+pub mod logging;
 pub mod memory_text;
 mod modules;
 pub mod nearest;
@@ -162,6 +163,7 @@ pub struct Config {
     pub catch_up_bytes_per_second: u64,
     pub bind: Vec<IpAddr>,
     pub metrics: MetricsPort,
+    pub logging: logging::Logging,
     pub dir: PathBuf,
     /// The setting `databases`, which only asks for a count.
     pub databases: usize,
@@ -359,6 +361,7 @@ impl Default for Config {
             catch_up_bytes_per_second: crate::limits::CATCH_UP_BYTES_PER_SECOND,
             bind: vec![IpAddr::from([127, 0, 0, 1])],
             metrics: MetricsPort::default(),
+            logging: Default::default(),
             dir: PathBuf::from(DIR_DEFAULT),
             databases: DATABASES_MIN,
             database_count: DATABASES_MIN,

@@ -39,8 +39,6 @@ const IGNORED_PREFIXES: &[(&str, &str)] = &[
     ("list-max-ziplist-entries", ""),
     ("list-max-ziplist-value", ""),
     ("locale-collate", ""),
-    ("log-format", "the log has one format"),
-    ("log-timestamp-", "the log has one format"),
     ("lookahead", ""),
     ("lua-", "scripts have one sandbox, and their effects are replicated"),
     ("max-new-", ""),

@@ -115,14 +115,14 @@ mod tests {
     #[test]
     fn redis_flags_are_ignored_or_rejected() {
         let given = "quoring --dir d --appendonly no --save 900 1 --hz 10 \
-                     --cluster-token t --appendfsync always --loglevel warning --slowlog-maxlen 7";
+                     --cluster-token t --appendfsync always --logfile log --slowlog-maxlen 7";
         let (supported, ignored) = split_text(given).unwrap();
         assert_eq!(
             supported,
             "quoring --dir=d --cluster-token=t --appendfsync=always --slowlog-maxlen 7"
         );
         let names: Vec<_> = ignored.iter().filter_map(|told| told.split(' ').next()).collect();
-        assert_eq!(names, ["--appendonly", "--save", "--loglevel"]);
+        assert_eq!(names, ["--appendonly", "--save", "--logfile"]);
         for (wrong, why) in [
             ("quoring --replicaof 10.0.0.1 6379", "--replicaof: replicating from Redis"),
             ("quoring --loadmodule graph.so", "--loadmodule: modules cannot be loaded"),

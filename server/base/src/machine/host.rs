@@ -16,6 +16,7 @@ use super::keyring::Keyring;
 use super::known_peers::KnownPeers;
 use super::node::Node;
 use super::tls::{TlsSettings, TlsStats};
+use crate::config::logging::Logging;
 
 /// The allocator, as defragmentation needs it.
 pub trait Heap: Sync {
@@ -157,6 +158,12 @@ pub trait Host: Send {
 
     /// Records a CONFIG SET, so that it survives the restart for a split.
     fn note_setting(&self, name: &str, value: &[u8]);
+
+    /// Applies CONFIG SET to the log. With `sets_level`, the level also replaces `QUORING_LOG`.
+    fn change_logging(&self, settings: Logging, sets_level: bool);
+
+    /// Records the role that the lines of the log show.
+    fn note_role(&self, is_replica: bool);
 
     /// Whether a restart would find its settings, files and keys. `None`: ask again with the same
     /// number.

@@ -1,10 +1,10 @@
 //! Applies settings changed by CONFIG or by the cluster to a core's components (ADR 60).
 
 use archive::standby::role::{Role, TIERING_RECORD};
-use base::config::Durability;
 use base::config::archive::{EVERY_MS_DEFAULT, EVERY_RECORD};
 use base::config::settings::PASSWORD;
 use base::config::shared::{Order, RECORD, display_value};
+use base::config::{Durability, logging};
 use base::machine::io::Output;
 use engine::limits::DATABASES_MIN;
 use engine::system::{SYSTEM_SHARD, Section};
@@ -270,6 +270,8 @@ fn set_config_values(Core { context, .. }: &mut Core, values: &[(String, Vec<u8>
             context.auth.users.set_requirepass(context.config.requirepass.as_deref());
         } else if name == base::proxy::SETTING {
             context.shared.set_proxy_networks(&context.config.proxy_networks);
+        } else if name.starts_with("log") {
+            context.host.change_logging(context.config.logging, name == logging::LEVEL);
         }
     }
 }

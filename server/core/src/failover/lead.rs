@@ -171,7 +171,11 @@ impl Core {
         if let Some(leaders) = self.replication.take_leader_change(&self.context) {
             publish_switch_master(&self.context, &self.replication, &mut self.clients, leaders);
         }
-        if matches!(self.replication.leadership.serving(), Serving::AsReplica(_)) {
+        let is_replica = matches!(self.replication.leadership.serving(), Serving::AsReplica(_));
+        if self.context.is_coordinator() {
+            self.context.host.note_role(is_replica);
+        }
+        if is_replica {
             self.close_inbound_tunnels(|_| true);
             self.replication.spread.clear_moves();
         } else if !self.replication.leadership.routes_by_slot() {

@@ -12,7 +12,7 @@ use super::cluster_rows::{CLUSTERS, DISCOVERY};
 use super::tls_rows::TLS;
 use super::values::{
     addresses, classes, database_count, grants_channels, memory, number, percentiles, put,
-    segment_bytes, switch, word, yes_no,
+    segment_bytes, switch, word, word_of, yes_no,
 };
 use super::{Config, Durability, SetError, Setting};
 use crate::config::cpu_list::{format_cpu_list, parse_cpu_list};
@@ -40,10 +40,38 @@ pub(crate) static TOPICS: &[(&str, &[Setting])] = &[
     ("Cluster and Sentinel clients", DISCOVERY),
     ("Version and role", IDENTITY),
     ("Latency and monitoring", MONITORING),
+    ("The server's log", LOG),
     ("Command logs", COMMAND_LOGS),
     ("Packed forms of values", PACKED),
     ("Idempotent ids of streams", IDEMPOTENCE),
     ("Archive", super::archive_rows::ARCHIVE),
+];
+
+static LOG: &[Setting] = &[
+    Setting::new(
+        crate::config::logging::LEVEL,
+        "debug|verbose|notice|warning|nothing",
+        "The least important messages that are logged",
+        |c| word_of(&c.logging.level),
+        Text(|c, v| put(&mut c.logging.level, word(v))),
+    )
+    .changes(Always),
+    Setting::new(
+        "log-format",
+        "legacy|logfmt|json",
+        "The form of a line; `legacy`: plain text",
+        |c| word_of(&c.logging.format),
+        Text(|c, v| put(&mut c.logging.format, word(v))),
+    )
+    .changes(Always),
+    Setting::new(
+        "log-timestamp-format",
+        "legacy|iso8601|milliseconds",
+        "The form of the field `timestamp` in `logfmt` and `json`",
+        |c| word_of(&c.logging.timestamps),
+        Text(|c, v| put(&mut c.logging.timestamps, word(v))),
+    )
+    .changes(Always),
 ];
 
 static SERVER: &[Setting] = &[

@@ -67,6 +67,10 @@ pub(super) fn word<T: ValueEnum>(value: &str) -> Result<T, SetError> {
     })
 }
 
+pub(super) fn word_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
+}
+
 /// Parses a Redis `bind` list of addresses or host names. `*` means all interfaces, and a `-`
 /// prefix marks an optional address.
 pub(super) fn addresses(text: &str) -> Result<Vec<IpAddr>, SetError> {
