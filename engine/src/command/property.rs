@@ -64,6 +64,8 @@ pub enum Property {
     NodeCursor,
     /// Acts on the clients of the follower too.
     KillsClients,
+    /// Shows the clients of the follower too.
+    ListsClients,
     /// Acts on a script at the follower, if one runs there.
     KillsScript,
     /// Its result may become the target of a tracking REDIRECT.

@@ -40,6 +40,8 @@ pub enum ReplyKind {
     KillOne,
     /// CLIENT KILL at a follower: this encoded command goes to the leader next.
     ForwardKill(Vec<u8>),
+    /// CLIENT LIST at a follower: this encoded command goes to the leader next.
+    ForwardList(Vec<u8>),
     /// SCRIPT KILL at a follower: the command goes to the leader unless it has killed a script.
     ForwardScriptKill(OwnedArgs),
     KillScripts,

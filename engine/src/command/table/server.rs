@@ -126,7 +126,7 @@ commands! {
                 summary: "Describes all connections.",
                 group: "connection", since: "2.4.0", cost: "O(N), N the number of clients",
                 arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
-                properties: [Repeatable],
+                properties: [Repeatable ListsClients],
                 run: Server(ClientCommand), place: Read, tips: ["nondeterministic_output"],
                 help: [
                     "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)] [ID <id> [<id> ...]]",

@@ -23,14 +23,15 @@ pub(crate) fn sum_snapshots(responses: &[CoreResponse]) -> Snapshot {
     sum
 }
 
+pub(crate) fn client_lines(responses: &[CoreResponse]) -> impl Iterator<Item = &(u64, String)> {
+    responses
+        .iter()
+        .flat_map(|it| if let CoreResponse::Clients(lines) = it { &lines[..] } else { &[] })
+}
+
 /// CLIENT LIST: the lines of all cores, by id.
 pub(crate) fn write_client_lines(reply: &mut Reply<'_>, responses: &[CoreResponse]) {
-    let mut lines: Vec<&(u64, String)> = responses
-        .iter()
-        .flat_map(
-            |response| if let CoreResponse::Clients(lines) = response { &lines[..] } else { &[] },
-        )
-        .collect();
+    let mut lines: Vec<_> = client_lines(responses).collect();
     lines.sort_by_key(|(id, _)| *id);
     // Two cores may list a client that moves between them.
     lines.dedup_by_key(|(id, _)| *id);

@@ -1,21 +1,24 @@
 //! CLIENT KILL. A follower disconnects its own clients first, because the leader knows only those
 //! that have forwarded a command. It then forwards the command, and adds the two counts.
 //! A kill by user goes on to all other nodes (`replica/kills.rs`). SCRIPT KILL likewise tries the
-//! follower's own cores first.
+//! follower's own cores first, and CLIENT LIST adds the follower's own clients to the leader's.
 
 use engine::args::{Args, OwnedArgs};
 use engine::command::table::find_command;
 
+use crate::admin::answers::client_lines;
+use crate::admin::client::list_clients;
 use crate::connection::Connection;
 use crate::connection::filter::ClientFilter;
 use crate::connection::session::{SessionChange, SessionFlag};
 use crate::connection::tunnel::TunnelWait;
+use crate::connection::tunnel::own_part::OwnPart;
 use crate::connection::tunnel::queue::ProxiedCommand;
 use crate::connection::tunnel::words::write_command;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::fan_outs::{PendingFanOut, ReplyKind};
-use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, total_count};
+use crate::mesh::routing::fan_out::{CoreRequest, CoreResponse, Requester, total_count};
 
 /// Disconnects this core's matching clients. The caller's own connection closes after its reply.
 /// Returns the ids of the clients that no follower has counted before.
@@ -139,7 +142,57 @@ pub(crate) fn forward_to_leader(
     });
     connection.change_session(has_killed(false));
     if let Some(tunnel) = &mut connection.tunnel {
-        tunnel.queue.add_killed(total_count(responses));
+        let count = total_count(responses);
+        tunnel.queue.add_own_part((count > 0).then_some(OwnPart::Killed(count)));
+    }
+    waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
+}
+
+/// CLIENT LIST at a follower. Lists the clients of all its cores, and then asks the leader.
+pub(crate) fn begin_listing(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
+    if let Some(until) = earlier_replies(connection) {
+        return core.waiting.enter(connection, Waiting::for_tunnel(args, until));
+    }
+    let mut command = Vec::new();
+    write_command(&mut command, args.iter_from(0));
+    let Core { context, clients, .. } = core;
+    let Ok(filter) = ClientFilter::of_list(context.known_to_filters(), connection.client_id, args)
+    else {
+        // The leader reports the error, or knows a user that is not here yet.
+        return forward_listing(core, connection, &command, &[]);
+    };
+    let ticket = context.next_ticket();
+    let own = list_clients(context, clients, Requester { core: context.id, ticket }, None, &filter);
+    let pending_cores = context.config.cores - usize::from(!matches!(own, CoreResponse::Later));
+    if pending_cores == 0 {
+        return forward_listing(core, connection, &command, &[own]);
+    }
+    let (purpose, responses) = (ReplyKind::ForwardList(command), vec![own]);
+    let pending = PendingFanOut { conn: connection.id, purpose, pending_cores, responses };
+    core.fan_outs.pending.insert(ticket, pending);
+    core.context.request_from_other_cores(ticket, &CoreRequest::Clients(filter));
+    core.waiting.enter(connection, Waiting::Answer);
+}
+
+/// Sends CLIENT LIST to the leader, once this node's cores have answered.
+pub(crate) fn forward_listing(
+    Core { context, waiting, tunnels, .. }: &mut Core,
+    connection: &mut Connection,
+    command: &[u8],
+    responses: &[CoreResponse],
+) {
+    if connection.closing {
+        return;
+    }
+    let (silent, protocol) = (connection.is_silent(), connection.protocol);
+    let proxied = ProxiedCommand { silent, protocol, harmless: true, ..ProxiedCommand::default() };
+    tunnels.enqueue_for_leader(context, waiting, connection, proxied, |text| {
+        text.extend_from_slice(command)
+    });
+    if let Some(tunnel) = &mut connection.tunnel {
+        tunnel
+            .queue
+            .add_own_part(Some(OwnPart::Listed(client_lines(responses).cloned().collect())));
     }
     waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
 }

@@ -163,6 +163,10 @@ impl Core {
             kill::forward_to_leader(self, &mut connection, command, &pending.responses);
             return self.reschedule_connection(connection);
         }
+        if let ReplyKind::ForwardList(command) = &pending.purpose {
+            kill::forward_listing(self, &mut connection, command, &pending.responses);
+            return self.reschedule_connection(connection);
+        }
         if let ReplyKind::ForwardScriptKill(command) = &pending.purpose {
             let count = total_count(&pending.responses);
             kill::end_script_kill(self, &mut connection, command.as_args(), count);
@@ -205,8 +209,11 @@ impl Core {
         &mut self,
         request: &CoreRequest,
         requester: Requester,
-        caller: Option<&mut Connection>,
+        mut caller: Option<&mut Connection>,
     ) -> CoreResponse {
+        if let Some(caller) = &mut caller {
+            caller.report_load();
+        }
         let Core { context, checkpoints, .. } = self;
         match request {
             _ if self.client_moves.defer(requester, request) => CoreResponse::Later,
@@ -371,7 +378,10 @@ impl Core {
         let count = total_count(responses);
         write_reply(protocol, |reply| match reply_kind {
             ReplyKind::Ok => reply.ok(),
-            ReplyKind::Nothing | ReplyKind::ForwardKill(_) | ReplyKind::ForwardScriptKill(_) => {}
+            ReplyKind::Nothing
+            | ReplyKind::ForwardKill(_)
+            | ReplyKind::ForwardList(_)
+            | ReplyKind::ForwardScriptKill(_) => {}
             ReplyKind::Encoded(bytes) => reply.raw(bytes),
             ReplyKind::Count => reply.integer(count as i64),
             ReplyKind::CountUpTo(limit) => reply.integer(count.min(*limit) as i64),

@@ -7,6 +7,7 @@ pub(crate) mod ledger;
 pub mod listens;
 pub(crate) mod muting;
 pub(crate) mod outcome;
+pub(crate) mod own_part;
 pub mod queue;
 mod reply_rate;
 mod results;

@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 
 use engine::args::OwnedArgs;
 use engine::command::table::find_command;
-use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
 use faults::Fault;
 use replication::ids::Term;
 
 use super::listens::UpstreamObserver;
 use super::muting::Muting;
+use super::own_part::OwnPart;
 use super::results::ReplyResults;
 use super::words::{find_word, write_command, write_mode, write_say, write_word};
 use crate::connection::timeout::BlockingTimeout;
@@ -102,8 +102,8 @@ pub struct Queue {
     /// Part of the first command's reply has gone to the client.
     has_partial_reply: bool,
     results: ReplyResults,
-    /// The clients that the first command has killed at this node, and the leader's reply so far.
-    killed: Option<(u64, Vec<u8>)>,
+    /// This node's part of the first command's reply, and the leader's reply so far.
+    own_part: Option<(OwnPart, Vec<u8>)>,
     /// What remains of the commands that the last send has begun. Later ones wait for these bytes,
     /// so that a message to the leader can precede them.
     unsent_part_bytes: usize,
@@ -274,10 +274,10 @@ impl Queue {
         self.commands.push_back(item);
     }
 
-    /// Adds to the leader's count for CLIENT KILL, which must be the only queued command.
-    pub(crate) fn add_killed(&mut self, count: u64) {
+    /// Adds to the leader's reply to the only queued command.
+    pub(crate) fn add_own_part(&mut self, part: Option<OwnPart>) {
         debug_assert_eq!(self.len(), 1);
-        self.killed = (count > 0).then_some((count, Vec::new()));
+        self.own_part = part.map(|part| (part, Vec::new()));
     }
 
     /// Queues a local reply after the commands in flight.
@@ -324,7 +324,7 @@ impl Queue {
         self.results.on_piece(bytes, !first.after_positions.is_empty());
         if !first.silent && first.local_reply.is_none() {
             self.has_partial_reply = true;
-            self.killed.as_mut().map_or(out, |(_, reply)| reply).extend_from_slice(bytes);
+            self.own_part.as_mut().map_or(out, |(_, reply)| reply).extend_from_slice(bytes);
         }
         true
     }
@@ -384,8 +384,8 @@ impl Queue {
         self.answered_count += first.command_count();
         self.logged_count -= usize::from(first.is_logged);
         self.unloggable_count -= usize::from(first.is_unloggable);
-        if let Some((count, reply)) = self.killed.take() {
-            write_kill_reply(out, count, &reply);
+        if let Some((part, reply)) = self.own_part.take() {
+            part.merge(&reply, out);
         }
         out.extend_from_slice(first.local_reply.as_deref().unwrap_or_default());
         let results = std::mem::take(&mut self.results);
@@ -587,17 +587,6 @@ impl Queue {
             }
         }
         out
-    }
-}
-
-/// The leader's reply to CLIENT KILL, corrected for `count` more clients.
-#[cold]
-fn write_kill_reply(out: &mut Vec<u8>, count: u64, reply: &[u8]) {
-    let mut out = Reply::new(out, Protocol::Resp2);
-    match reply.trim_ascii_end().strip_prefix(b":").and_then(parse_i64) {
-        Some(others) => out.integer(others.saturating_add_unsigned(count)),
-        None if reply.starts_with(b"-ERR No such client") => out.ok(),
-        None => out.raw(reply),
     }
 }
 

@@ -126,6 +126,9 @@ impl Core {
                 Run::Server(ServerCommand::ClientCommand) if spec.is(Property::KillsClients) => {
                     kill::begin_at_follower(self, connection, args)
                 }
+                Run::Server(ServerCommand::ClientCommand) if spec.is(Property::ListsClients) => {
+                    kill::begin_listing(self, connection, args)
+                }
                 _ if spec.is(Property::KillsScript) && self.context.config.cores > 1 => {
                     kill::begin_script_kill(self, connection, args)
                 }
