@@ -17,7 +17,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, expect, sync_playwright
 
-PAGES = ["overview", "nodes", "shards", "metrics", "commands", "keys", "backups", "events"]
+PAGES = ["overview", "nodes", "shards", "metrics", "top", "commands", "keys", "backups", "events"]
 TIMEOUT_S = 90
 MARKUP = "<img/src=x/onerror=alert(1)>"
 

@@ -213,6 +213,9 @@ fn secrets_change_with_one_command_and_outdated_files_revive_none() {
     ["nodes", "events", "can-stop 127.0.0.1 --wait 30"]
         .iter()
         .for_each(|words| _ = on_call(words, true));
+    let load: serde_json::Value =
+        serde_json::from_str(&on_call("top --json --interval 1 --no-keys", true)).unwrap();
+    assert_eq!((&load["notes"], &load["nodes"]), (&[0; 0].into(), &[1, 2, 3].into()));
     assert!(on_call("remove-node 1", false).contains("NOPERM"));
     let files =
         String::from_utf8(site.files("plan/on-call").into_values().flatten().collect()).unwrap();

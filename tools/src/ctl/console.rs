@@ -6,11 +6,11 @@
 //! - `nodes`: one login's connections. `snapshot`: the cluster at one moment.
 //! - `health`: findings and remedies. `plots`: time series. `activity`: slow commands and keys.
 
-mod activity;
+pub(super) mod activity;
 pub(super) mod health;
 pub(super) mod nodes;
 mod pages;
-mod plots;
+pub(super) mod plots;
 mod site;
 pub(super) mod snapshot;
 

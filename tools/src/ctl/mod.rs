@@ -24,12 +24,14 @@
 //! - [`promote`]: switches regions. `operator`: questions at a terminal, and Ctrl-C.
 //! - [`rotate`]: a new token or key for all [`members`]. [`events`]: the cluster's history.
 //! - [`console`]: the web console. [`dev`]: a local cluster for trials.
+//! - [`top`]: the load of all nodes. [`cli`]: starts `redis-cli`.
 
 mod access;
 pub mod archive;
 pub mod can_stop;
 mod capacity;
 pub mod changes;
+pub mod cli;
 pub mod client;
 pub mod client_drain;
 pub mod cluster;
@@ -72,6 +74,7 @@ pub mod split;
 pub mod status;
 pub mod tls;
 pub mod token;
+pub mod top;
 pub mod undo_flush;
 pub mod unfinished;
 pub mod verify;

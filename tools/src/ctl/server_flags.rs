@@ -22,7 +22,7 @@ pub struct ServerFlags {
     #[arg(long)]
     password: Option<String>,
     #[command(flatten)]
-    tls: TlsFlags,
+    pub(super) tls: TlsFlags,
 }
 
 impl ServerFlags {

@@ -37,6 +37,26 @@ pub struct TlsFlags {
 }
 
 impl TlsFlags {
+    /// The same flags for `redis-cli`.
+    pub(super) fn as_arguments(&self) -> Vec<String> {
+        let valued = [
+            ("--cacert", self.cacert.as_ref()),
+            ("--cacertdir", self.cacertdir.as_ref()),
+            ("--cert", self.cert.as_ref()),
+            ("--key", self.key.as_ref().filter(|it| !it.is_empty()).or(self.cert.as_ref())),
+            ("--sni", self.sni.as_ref()),
+            ("--tls-ciphers", self.tls_ciphers.as_ref()),
+            ("--tls-ciphersuites", self.tls_ciphersuites.as_ref()),
+        ];
+        let mut arguments = Vec::from_iter(self.insecure.then(|| "--insecure".into()));
+        for (flag, value) in valued {
+            let value = value.filter(|it| !it.is_empty());
+            arguments.extend(value.into_iter().flat_map(|value| [flag.into(), value.clone()]));
+        }
+        arguments.extend((self.tls || !arguments.is_empty()).then(|| "--tls".into()));
+        arguments
+    }
+
     /// `None` for a plain connection.
     pub fn connector(mut self) -> Result<Option<Connector>> {
         // An empty environment variable counts as unset.

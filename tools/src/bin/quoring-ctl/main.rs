@@ -143,6 +143,21 @@ enum Action {
         #[command(flatten)]
         at: ServerFlags,
     },
+    /// Show the busiest users, clients, commands and keys, and slow commands, of all nodes
+    Top {
+        #[command(flatten)]
+        options: tools::ctl::top::Options,
+        #[command(flatten)]
+        at: ServerFlags,
+    },
+    /// Run redis-cli or valkey-cli with this address, login and TLS
+    Cli {
+        #[command(flatten)]
+        at: ServerFlags,
+        /// A command, or flags for that program [default: an interactive session]
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
     /// Show the cluster's history: leaders, members, settings, flushes and the archive
     Events {
         #[command(flatten)]
@@ -316,7 +331,7 @@ const SHOWN_BYTES_MAX: usize = 64;
 
 /// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
 const GROUPS: [(&str, &[&str]); 9] = [
-    ("Daily", &["status", "events", "console", "can-stop", "apply"]),
+    ("Daily", &["status", "top", "events", "console", "cli", "can-stop", "apply"]),
     ("Backup", &["archive", "restore", "undo-flush", "restore-shard"]),
     ("Setup", &["plan", "install", "init", "doctor", "ready", "dev"]),
     ("Membership", &["nodes", "add-node", "remove-node", "drain", "undrain", "raise-version"]),
@@ -385,6 +400,7 @@ impl Action {
             Action::Log { .. }
                 | Action::Changes(_)
                 | Action::Events { .. }
+                | Action::Top { .. }
                 | Action::DeleteKeys { options: delete::Options { dry_run: true, .. }, .. }
                 | Action::Nodes(_)
                 | Action::Shard(ShardAction::Shards(_))
@@ -452,6 +468,8 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Promote { options, at } => promote::promote(&options, &at.server()?, out),
         Action::Follow { options, at } => promote::follow(&options, &at.server()?, out),
         Action::Events { options, at } => events::print(&options, &at.server()?, out),
+        Action::Top { options, at } => tools::ctl::top::run(&options, at.server()?, out),
+        Action::Cli { at, arguments } => tools::ctl::cli::run(&arguments, at),
         Action::Console { options, at } => console::run(&options, at.server()?, out),
         Action::Doctor { directory } => doctor::run(&directory, out),
         Action::Plan(options) => plan::run(&options, out),

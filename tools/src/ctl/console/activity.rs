@@ -28,13 +28,13 @@ pub(super) struct Table<T> {
 }
 
 #[derive(Serialize)]
-pub(super) struct SlowCommand {
-    node: u64,
-    unix_s: i64,
-    duration_us: i64,
-    command: String,
-    client: String,
-    client_name: String,
+pub(crate) struct SlowCommand {
+    pub node: u64,
+    pub unix_s: i64,
+    pub duration_us: i64,
+    pub command: String,
+    pub client: String,
+    pub client_name: String,
 }
 
 #[derive(Serialize)]
@@ -89,7 +89,7 @@ pub(super) struct Percentiles {
     microseconds: [Option<u64>; 4],
 }
 
-pub(crate) fn percentiles(nodes: &Nodes) -> Vec<Percentiles> {
+pub(super) fn percentiles(nodes: &Nodes) -> Vec<Percentiles> {
     let writers = nodes.leaders().filter(|(_, info)| info.number("stage_batches").unwrap_or(0) > 0);
     let rows = writers.flat_map(|(node, info)| {
         STAGES.map(|stage| {
@@ -100,7 +100,7 @@ pub(crate) fn percentiles(nodes: &Nodes) -> Vec<Percentiles> {
     rows.collect()
 }
 
-pub(crate) fn slow_commands(nodes: &mut Nodes) -> Table<SlowCommand> {
+pub(super) fn slow_commands(nodes: &mut Nodes) -> Table<SlowCommand> {
     let all = nodes.infos().map(|(node, _)| node).collect();
     let fetch = |node| {
         let entries = nodes.query(node, &["SLOWLOG", "GET", "128"])?.items()?;
@@ -109,7 +109,7 @@ pub(crate) fn slow_commands(nodes: &mut Nodes) -> Table<SlowCommand> {
     Table::collect(all, fetch, |row: &SlowCommand| row.duration_us)
 }
 
-fn slow_command(node: u64, entry: Value) -> Result<SlowCommand> {
+pub(crate) fn slow_command(node: u64, entry: Value) -> Result<SlowCommand> {
     let mut parts = entry.items()?.into_iter().skip(1);
     let mut next = || parts.next().context(UNEXPECTED);
     let (unix_s, duration_us) = (next()?.number()?, next()?.number()?);
@@ -125,7 +125,7 @@ fn slow_command(node: u64, entry: Value) -> Result<SlowCommand> {
     })
 }
 
-pub(crate) fn hot_keys(nodes: &mut Nodes) -> Table<HotKey> {
+pub(super) fn hot_keys(nodes: &mut Nodes) -> Table<HotKey> {
     let leaders = nodes.leaders().map(|(node, _)| node).collect();
     let fetch = |node| {
         let report = nodes.query(node, &["HOTKEYS", "GET"])?.items().unwrap_or_default().pop();
@@ -282,17 +282,17 @@ fn is_denied(reply: &Value) -> bool {
 }
 
 /// Reads an array of alternating names and values.
-fn parse_map(reply: Option<Value>) -> BTreeMap<String, Value> {
+pub(crate) fn parse_map(reply: Option<Value>) -> BTreeMap<String, Value> {
     let mut items = reply.and_then(|it| it.items().ok()).unwrap_or_default().into_iter();
     std::iter::from_fn(|| Some((printable(&items.next()?.bytes().ok()?), items.next()?))).collect()
 }
 
-fn take_number(map: &mut BTreeMap<String, Value>, name: &str) -> Option<i64> {
+pub(crate) fn take_number(map: &mut BTreeMap<String, Value>, name: &str) -> Option<i64> {
     map.remove(name)?.number().ok()
 }
 
 /// Shortens a client's bytes, and makes invisible characters visible. Templates escape HTML.
-fn printable(bytes: &[u8]) -> String {
+pub(crate) fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes[..bytes.len().min(SHOWN_BYTES_MAX)].utf8_chunks() {
         for character in chunk.valid().chars() {

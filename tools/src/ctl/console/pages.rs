@@ -12,11 +12,14 @@ use super::plots::{History, microseconds, thousands};
 use super::snapshot::Snapshot;
 use crate::ctl::archive::time;
 use crate::ctl::client::Server;
+use crate::ctl::top::load::Sampler;
 use crate::ctl::{events, status};
 
 /// In the order of the menu.
-pub(crate) const PAGES: [&str; 8] =
-    ["overview", "nodes", "shards", "metrics", "commands", "keys", "backups", "events"];
+pub(crate) const PAGES: [&str; 9] =
+    ["overview", "nodes", "shards", "metrics", "top", "commands", "keys", "backups", "events"];
+
+const TOP_ROWS: usize = 10;
 
 /// Path, media type and content.
 pub(crate) const ASSETS: [(&str, &str, &str); 3] = [
@@ -26,7 +29,7 @@ pub(crate) const ASSETS: [(&str, &str, &str); 3] = [
 ];
 
 /// The suffix `.html` turns on escaping.
-const TEMPLATES: [(&str, &str); 11] = [
+const TEMPLATES: [(&str, &str); 12] = [
     ("layout.html", include_str!("web/layout.html")),
     ("parts.html", include_str!("web/parts.html")),
     ("login.html", include_str!("web/login.html")),
@@ -34,6 +37,7 @@ const TEMPLATES: [(&str, &str); 11] = [
     ("nodes.html", include_str!("web/nodes.html")),
     ("shards.html", include_str!("web/shards.html")),
     ("metrics.html", include_str!("web/metrics.html")),
+    ("top.html", include_str!("web/top.html")),
     ("commands.html", include_str!("web/commands.html")),
     ("keys.html", include_str!("web/keys.html")),
     ("backups.html", include_str!("web/backups.html")),
@@ -47,6 +51,7 @@ pub(super) struct Session {
     pub nodes: Nodes,
     history: History,
     scan: Scan,
+    sampler: Sampler,
 }
 
 impl Session {
@@ -55,6 +60,7 @@ impl Session {
             nodes: Nodes::open(seed, fallbacks)?,
             history: History::default(),
             scan: Scan::default(),
+            sampler: Sampler::default(),
         })
     }
 }
@@ -83,7 +89,7 @@ impl Pages {
     }
 
     pub(crate) fn render(&self, page: &str, query: &str, session: &mut Session) -> Result<String> {
-        let (Session { nodes, history, scan }, now_ms) = (session, time::now_ms());
+        let (Session { nodes, history, scan, sampler }, now_ms) = (session, time::now_ms());
         history.record(now_ms, nodes);
         let cluster = Snapshot::take(nodes);
         let mut data = json!({
@@ -98,6 +104,10 @@ impl Pages {
         if matches!(page, "overview" | "metrics") {
             data["plots"] = json!(history.plots());
         }
+        // Rates must not span the time that another page was shown.
+        if page != "top" {
+            *sampler = Sampler::default();
+        }
         match page {
             "metrics" => data["percentiles"] = json!(percentiles(nodes)),
             "overview" | "events" => {
@@ -106,6 +116,7 @@ impl Pages {
                     json!(reply.map(|it| events::parse(&it).rev().collect::<Vec<_>>()));
                 data["kinds"] = json!(events::KINDS);
             }
+            "top" => data["load"] = json!(sampler.sample(nodes, TOP_ROWS)),
             "commands" => {
                 (data["slow"], data["hot"]) = (json!(slow_commands(nodes)), json!(hot_keys(nodes)))
             }

@@ -30,7 +30,7 @@ use crate::ctl::unfinished;
 /// application.
 const ON_CALL_RIGHTS: &str = "+ping +info +readonly +slowlog|get +nodes|list +nodes|shards \
                               +nodes|settings +nodes|events +nodes|drain +nodes|undrain \
-                              +client|drain";
+                              +client|drain +client|list";
 
 #[derive(clap::Args)]
 pub struct Options {
