@@ -50,6 +50,16 @@ pub fn confirmation(verb: &str, name: &str, count: i64) -> Value {
     Value::Array(vec![Value::bulk(verb), Value::bulk(name), Value::Integer(count)])
 }
 
+/// A number in a user's line of `INFO userstats`; 0 if the user has no line.
+pub fn user_count(client: &mut Client, user: &str, name: &str) -> u64 {
+    let info = client.run("INFO userstats").expect("a reply").flat();
+    let line = info.lines().find_map(|line| line.strip_prefix(&format!("userstat_{user}:")));
+    line.map_or(0, |line| {
+        let value = line.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+        value.and_then(|value| value.parse().ok()).expect(line)
+    })
+}
+
 /// Runs commands that are separated by `; `. Each may be followed by ` => ` and its flat reply.
 #[track_caller]
 pub fn converse(client: &mut Client, script: &str) {

@@ -52,6 +52,7 @@ mod token_logins;
 mod tokens;
 mod tunnel;
 mod upgrades;
+mod user_load;
 mod versions;
 mod waits;
 mod wiped;

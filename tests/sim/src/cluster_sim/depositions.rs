@@ -54,6 +54,19 @@ fn expect(world: &mut World, client: usize, expected: &str) -> Result<(), String
     Ok(())
 }
 
+/// Two increments are in flight, the third waits for the rate, and the others are unread.
+#[test]
+fn commands_that_a_rate_delays_run_once_after_a_deposition() {
+    for survive in [false, true] {
+        let mut world = start(0).unwrap();
+        let client = world.open_client(leader(&world));
+        world.run_ok(client, "ACL SETUSER app on >secret ~* +@all maxrate=2").unwrap();
+        world.run_ok(client, "AUTH app secret").unwrap();
+        depose_during(&mut world, &[(client, &["INCR n"; 8].join("; "))], survive).unwrap();
+        expect(&mut world, client, "1; 2; 3; 4; 5; 6; 7; 8").unwrap();
+    }
+}
+
 #[test]
 fn session_is_as_if_each_command_had_run_once() {
     // The commands in flight, those after the deposition, and the replies to both.

@@ -303,6 +303,7 @@ impl World {
             }
         };
         self.history.note(self.now_ns, || format!("client {client} sends {pipeline}"));
+        let may_limit = !self.plan.upgrades && !self.plan.is_old && client % 2 == 0;
         let has_stale_users = self.has_stale_users(self.clients[client].machine);
         let is_spread = self.sees_spread_leaders(self.clients[client].machine);
         if let Some(session) = self.session_of(client) {
@@ -321,7 +322,12 @@ impl World {
         // The last command has a reply in any state.
         let mut bytes = Vec::new();
         for line in pipeline.split("; ").chain(["PING end"]) {
-            bytes.extend(session.predict(reference, line)?);
+            let command = session.predict(reference, line)?;
+            // A rate must change no reply, so the reference has none.
+            bytes.extend(match line == script::SETUP[0] && may_limit {
+                true => script::encode_line(&script::with_prefix(script::PACED, &session.prefix)),
+                false => command,
+            });
         }
         let wire = *wire;
         let rest = bytes.split_off(self.rng.below(bytes.len() as u64) as usize);

@@ -10,6 +10,9 @@ pub(super) const SETUP: [&str; 2] = [
     "ACL SETUSER @limited on >p ~* &* +@all -select -@write",
 ];
 
+/// Takes the place of the first line of [`SETUP`] for some clients.
+pub(super) const PACED: &str = "ACL SETUSER @full on >p ~* &* +@all maxrate=20 maxclients=1";
+
 /// Reads all data that the connection can have written.
 pub(super) const AUDIT: &str = "RESET; MGET @a @b @c; LRANGE @list 0 -1; \
     SELECT 1; MGET @a @b @c; LRANGE @list 0 -1; SELECT 300; MGET @a @b @c; LRANGE @list 0 -1";
