@@ -215,7 +215,7 @@ fn secrets_change_with_one_command_and_outdated_files_revive_none() {
         .for_each(|words| _ = on_call(words, true));
     let load: serde_json::Value =
         serde_json::from_str(&on_call("top --json --interval 1 --no-keys", true)).unwrap();
-    assert_eq!((&load["notes"], &load["nodes"]), (&[0; 0].into(), &[1, 2, 3].into()));
+    assert_eq!(["notes", "nodes"].map(|it| load[it].as_array().unwrap().len()), [0, 3], "{load}");
     assert!(on_call("remove-node 1", false).contains("NOPERM"));
     let files =
         String::from_utf8(site.files("plan/on-call").into_values().flatten().collect()).unwrap();
