@@ -34,6 +34,8 @@ ARRAY_COMMANDS = {
     "ARLASTITEMS 100": "ARLASTITEMS ring 100",
     "ARGETRANGE 100": "ARGETRANGE dense 5000 5099",
     "AROP SUM 1000": "AROP numbers 0 999 SUM",
+    "AROP MAX 1000": "AROP numbers 0 999 MAX",
+    "AROP SUM 1000 fractions": "AROP fractions 0 999 SUM",
     "ARGREP MATCH 1000": "ARGREP dense 0 999 MATCH 777",
     "ARGREP RE 1000": "ARGREP dense 0 999 RE [7-9]77$",
 }
@@ -75,7 +77,7 @@ def arrays(section: Section, servers: dict[str, Server]) -> None:
     for label, command in ARRAY_COMMANDS.items():
         requests_count = section.scaled(20_000 if " " in label else 500_000)
         times = section.compare(servers, partial(load, requests_count, command), 3)["cpu"]
-        show(f"CPU in µs: {label}", times[OWN], times[REDIS], 0.67)
+        show(f"CPU in µs: {label}", times[OWN], times[REDIS], 1.5)
 
 
 def read_vectors(path: Path | None, count: int) -> list[bytes]:

@@ -12,6 +12,9 @@ use crate::types::array::element::Element;
 const PARSING_STEPS: usize = 8;
 const EXPANDING_STEPS: usize = 2000;
 
+/// The elements that the shortcut for integers takes in one step.
+const INTEGERS_PER_STEP: usize = 4;
+
 /// A fraction of this length with no exponent is parsed without big numbers.
 const PLAIN_TEXT_BYTES_MAX: usize = 20;
 
@@ -20,7 +23,8 @@ enum Operation<'a> {
     Sum,
     Min,
     Max,
-    Bitwise(fn(i64, i64) -> i64),
+    /// With the operand that changes nothing.
+    Bitwise(fn(i64, i64) -> i64, i64),
     Match(Element<'a>),
     Used,
 }
@@ -31,12 +35,19 @@ enum Number {
     Real(Extended),
 }
 
+/// The shortcut for a range that has elements, all of them integers.
+struct Integers<'a, 'b> {
+    array: &'a Array,
+    range: (u64, u64),
+    meter: &'a mut Meter<'b>,
+}
+
 pub(crate) fn aggregate(call: &mut Call<'_, '_>) -> CommandResult {
     let Call { args, space, reply, bound, .. } = call;
     let (range, operation) = (parse_range(*args)?, parse_operation(*args)?);
     let empty = Array::default();
     let (array, mut meter) = (array_of(space, *args)?.unwrap_or(&empty), Meter::new(bound));
-    let mut count = 0;
+    let (mut count, mut integers) = (0, Integers { array, range, meter: &mut meter });
     match operation {
         Operation::Used => {
             array.scan_parts(range.0.min(range.1), range.0.max(range.1), |_, part_count| {
@@ -52,8 +63,9 @@ pub(crate) fn aggregate(call: &mut Call<'_, '_>) -> CommandResult {
             });
             reply.unsigned(count);
         }
-        Operation::Bitwise(combine) => {
-            match reduce(array, range, &mut meter, Number::truncated, combine) {
+        Operation::Bitwise(combine, neutral) => {
+            let result = integers.fold(neutral, combine);
+            match result.or_else(|| reduce(array, range, &mut meter, Number::truncated, combine)) {
                 Some(result) => reply.integer(result),
                 None => reply.null(),
             }
@@ -65,13 +77,19 @@ pub(crate) fn aggregate(call: &mut Call<'_, '_>) -> CommandResult {
                 false if best.is_below(new) => new,
                 _ => best,
             };
-            let best = reduce(array, range, &mut meter, Some, choose);
+            let best = match wants_min {
+                true => integers.fold(i64::MAX, i64::min),
+                false => integers.fold(i64::MIN, i64::max),
+            };
+            let best = best.map(Number::Integer);
+            let best = best.or_else(|| reduce(array, range, &mut meter, Some, choose));
             reply.bulk_or_null(best.map(Number::print).as_ref().map(String::as_bytes));
         }
         Operation::Sum => {
             // The inner `None` is NaN: the sum of both infinities.
             let add = |a: Option<Number>, b: Option<Number>| a?.plus(b?);
-            let sum = reduce(array, range, &mut meter, |it| Some(Some(it)), add);
+            let sum = integers.sum().map(|sum| Some(Number::Integer(sum)));
+            let sum = sum.or_else(|| reduce(array, range, &mut meter, |it| Some(Some(it)), add));
             let text = sum.map(|sum| sum.map_or_else(|| "nan".into(), Number::print));
             reply.bulk_or_null(text.as_ref().map(String::as_bytes));
         }
@@ -84,9 +102,9 @@ fn parse_operation(args: Args<'_>) -> Result<Operation<'_>, CommandError> {
         () if args.is(4, "sum") => Operation::Sum,
         () if args.is(4, "min") => Operation::Min,
         () if args.is(4, "max") => Operation::Max,
-        () if args.is(4, "and") => Operation::Bitwise(|a, b| a & b),
-        () if args.is(4, "or") => Operation::Bitwise(|a, b| a | b),
-        () if args.is(4, "xor") => Operation::Bitwise(|a, b| a ^ b),
+        () if args.is(4, "and") => Operation::Bitwise(|a, b| a & b, -1),
+        () if args.is(4, "or") => Operation::Bitwise(|a, b| a | b, 0),
+        () if args.is(4, "xor") => Operation::Bitwise(|a, b| a ^ b, 0),
         () if args.is(4, "used") => Operation::Used,
         () if !args.is(4, "match") => return Err(CommandError::new("ERR unknown operation")),
         () if args.len() == 6 => return Ok(Operation::Match(Element::new(args.at(5)))),
@@ -129,6 +147,25 @@ fn parse_text(text: &[u8]) -> (Option<Number>, usize) {
         Extended::parse(text).map(Number::Real),
         if is_plain { PARSING_STEPS } else { EXPANDING_STEPS },
     )
+}
+
+impl Integers<'_, '_> {
+    #[inline]
+    fn fold<T>(&mut self, initial: T, combine: impl Fn(T, i64) -> T) -> Option<T> {
+        let (from, to) = self.range;
+        self.array.first_in((from, to))?;
+        let admit = |count: usize| self.meter.spend(count / INTEGERS_PER_STEP);
+        self.array.fold_integers((from.min(to), from.max(to)), initial, combine, admit)
+    }
+
+    /// `None` also if a partial sum could overflow, since the order decides how that is rounded.
+    fn sum(&mut self) -> Option<i64> {
+        let add = |(sum, bound): (i64, u64), it: i64| {
+            (sum.wrapping_add(it), bound.saturating_add(it.unsigned_abs()))
+        };
+        let (sum, bound) = self.fold((0, 0), add)?;
+        i64::try_from(bound).is_ok().then_some(sum)
+    }
 }
 
 impl Number {

@@ -57,6 +57,26 @@ impl Array {
         });
     }
 
+    /// Folds the elements from `first` to `last`, in no defined order. `None` if one is no integer,
+    /// or if `admit` refuses the number of elements of a page.
+    #[inline]
+    pub(crate) fn fold_integers<T>(
+        &self,
+        (first, last): (u64, u64),
+        initial: T,
+        combine: impl Fn(T, i64) -> T,
+        mut admit: impl FnMut(usize) -> bool,
+    ) -> Option<T> {
+        let mut result = Some(initial);
+        self.pages.scan(&first, false, |key, page| {
+            let view = page.view();
+            let before = result.take().filter(|_| admit(view.len()));
+            result = before.and_then(|it| view.fold_integers((first, last), it, &combine));
+            result.is_some() && *key < last
+        });
+        result
+    }
+
     /// The index of the first element that [`Array::scan`] would visit.
     pub(crate) fn first_in(&self, range: (u64, u64)) -> Option<u64> {
         let mut first = None;

@@ -187,6 +187,33 @@ impl<'a> View<'a> {
         self.slots(first, last).filter_map(move |at| Some((self.index(at), self.element(at)?)))
     }
 
+    /// Folds the elements from `first` to `last`, in no defined order. `None` if one is no integer.
+    #[inline]
+    pub(super) fn fold_integers<T>(
+        self,
+        (first, last): (u64, u64),
+        mut result: T,
+        combine: impl Fn(T, i64) -> T,
+    ) -> Option<T> {
+        let slots = self.slots(first, last);
+        let mut end = self.payload_offset(slots.end);
+        let slots = &self.bytes[self.head.slot_range(self.bytes.len(), slots)];
+        for slot in slots.chunks_exact(self.head.slot_bytes()) {
+            let slot = u16::from_le_bytes([slot[0], slot[1]]);
+            let start = usize::from(slot % (1 << OFFSET_BITS));
+            match slot >> OFFSET_BITS {
+                INTEGER => {
+                    let (bits, unused) = self.number(HEAD_BYTES + start..HEAD_BYTES + end);
+                    result = combine(result, bits as i64 >> unused);
+                }
+                HOLE => {}
+                _ => return None,
+            }
+            end = start;
+        }
+        Some(result)
+    }
+
     /// The number of elements from `first` to `last`.
     pub(super) fn count(self, first: u64, last: u64) -> usize {
         match self.slots(first, last) {
@@ -259,17 +286,23 @@ impl<'a> View<'a> {
 
     #[inline]
     fn element(self, at: usize) -> Option<Element<'a>> {
-        let Range { start, end } = self.payload(at);
-        // The head lets a read of eight bytes end with any payload.
-        let number = || (read_u64(self.bytes, end - 8), 64 - 8 * (end - start) as u32);
+        let payload = self.payload(at);
+        let number = || self.number(payload.clone());
         match self.kind(at) {
             HOLE => None,
             INTEGER => Some(number()).map(|(bits, unused)| Element::Integer(bits as i64 >> unused)),
             DOUBLE => {
                 Some(number()).map(|(bits, unused)| Element::Double(bits >> unused << unused))
             }
-            _ => Some(Element::Text(&self.bytes[start..end])),
+            _ => Some(Element::Text(&self.bytes[payload])),
         }
+    }
+
+    /// A word that has the payload in its high bytes, and the number of the other bits.
+    #[inline]
+    fn number(self, Range { start, end }: Range<usize>) -> (u64, u32) {
+        // The head lets a read of eight bytes end with any payload.
+        (read_u64(self.bytes, end - 8), 64 - 8 * (end - start) as u32)
     }
 
     #[inline]

@@ -79,6 +79,29 @@ fn memory_does_not_depend_much_on_the_order_of_writes() {
 }
 
 #[test]
+fn aggregates_of_integers_equal_plain_arithmetic() {
+    for spread in [300, 3000, 1 << 40] {
+        let (mut fixture, mut model, rng) = (Fixture::new(1), BTreeMap::new(), &mut Rng::new(1));
+        for _ in 0..400 {
+            let (index, value) = (rng.below(spread), rng.next_u64() as i64 >> (16 + rng.below(48)));
+            fixture.run(&format!("ARSET k {index} {value}"));
+            model.insert(index, value);
+            let other = rng.below(spread);
+            let values = || model.range(index.min(other)..=index.max(other)).map(|it| *it.1);
+            for (operation, result) in [
+                ("SUM", values().sum::<i64>().to_string()),
+                ("MIN", values().min().unwrap().to_string()),
+                ("MAX", values().max().unwrap().to_string()),
+                ("AND", format!(":{}", values().fold(-1, |a, b| a & b))),
+                ("XOR", format!(":{}", values().fold(0, |a, b| a ^ b))),
+            ] {
+                fixture.check_flat(&[(&format!("AROP k {index} {other} {operation}"), &result)]);
+            }
+        }
+    }
+}
+
+#[test]
 fn resize_of_a_ring_keeps_the_ttl_although_it_keeps_no_element() {
     let mut fixture = Fixture::new(1);
     fixture.check_flat(&[
