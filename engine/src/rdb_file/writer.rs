@@ -12,6 +12,7 @@ use crate::reply::{Protocol, Reply};
 use crate::search::Catalog;
 use crate::system::Records;
 use crate::types::value::{collections, expiring, strings};
+use crate::types::vector_set;
 
 pub struct FileWriter {
     out: Output,
@@ -35,6 +36,8 @@ pub struct Counts {
     pub of_modules: u64,
     /// Keys that only Redis 8.8 or later can load, whatever the format.
     pub arrays: u64,
+    /// These are among the keys of modules too. Valkey has no such module.
+    pub vector_sets: u64,
 }
 
 impl FileWriter {
@@ -81,7 +84,10 @@ impl FileWriter {
                 counts.without_idempotent_ids += u64::from(stream.idempotence().is_some());
             }
             ValueRef::Extension(_) if value.is_array() => counts.arrays += 1,
-            ValueRef::Extension(_) => counts.of_modules += 1,
+            ValueRef::Extension(extension) => {
+                counts.of_modules += 1;
+                counts.vector_sets += u64::from(extension.is(&vector_set::TYPE));
+            }
             strings!() | collections!() | expiring!() | ValueRef::Stream(_) => {}
         }
         if self.db.replace(head.db) != Some(head.db) {

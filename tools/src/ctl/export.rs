@@ -143,6 +143,18 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
             writeln!(out, "warning: {count} {loss}; see --format")?;
         }
     }
+    if let Some(Target { format, .. }) = options.format {
+        let arrays = if format.is_since_8_8() { 0 } else { counts.arrays };
+        let vector_sets = if format == Format::Valkey9 { counts.vector_sets } else { 0 };
+        if arrays + vector_sets > 0 {
+            writeln!(
+                out,
+                "the server of this --format refuses the file, because of {arrays} arrays and \
+                 {vector_sets} vector sets. Delete those keys, or use Redis 8.8"
+            )?;
+            return Ok(false);
+        }
+    }
     let is_whole = counts.without_deadlines + counts.without_idempotent_ids == 0;
     if !is_whole && options.format.is_none() {
         writeln!(out, "--format redis-8.8 keeps them, and --format redis-7.2 accepts the loss")?;

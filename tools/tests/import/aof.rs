@@ -96,6 +96,31 @@ fn idempotent_ids_survive_unless_their_entry_is_gone() {
 }
 
 #[test]
+fn idempotent_id_that_cannot_be_recorded_fails_the_import() {
+    let mut target = Target::start();
+    let script = commands("XADD x IDMP p 1 5-0 f v; XADD x IDMP p 1 6-0 f v");
+    target.import(&script, &[], 0, "imported");
+    target.take_digest();
+    target.run("ACL SETUSER default -xidmprecord");
+    target.import(&script, &[], 2, "xidmprecord");
+}
+
+#[test]
+fn export_fails_if_the_server_of_its_format_would_refuse_the_file() {
+    let mut target = Target::start();
+    let (file, at) = (target.directory.path().join("out.rdb"), target.server.address().to_string());
+    for (write, accepted) in [("VADD v VALUES 1 1 a", [true, false]), ("ARSET a 0 a", [false; 2])] {
+        target.run(write);
+        let export = |format: &str| {
+            let words = ["export", file.to_str().unwrap(), "--at", &at, "--format", format];
+            harness::server::ctl(&words.map(std::ffi::OsStr::new)).unwrap().0
+        };
+        assert_eq!(["redis-7.4", "valkey-9.1"].map(export), accepted);
+        assert!(export("redis-8.8"));
+    }
+}
+
+#[test]
 fn deadlines_of_members_and_options_behind_the_fields_are_replayed() {
     let mut target = Target::start();
     let script = "HSETEX h FIELDS 1 f v PXAT 4000000000000; SADDEX s MEMBERS 3 a b c PXAT 5; \

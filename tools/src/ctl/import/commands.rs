@@ -247,9 +247,12 @@ impl Key<'_> {
 }
 
 /// The command that gives a stream's entry an idempotent id: a producer, its id and the entry's. It
-/// does nothing if the entry has been deleted, which XIDMPRECORD alone would refuse.
+/// does nothing if the entry has been deleted, or if the target still has an earlier use of the id,
+/// which had expired at the source. XIDMPRECORD alone would refuse both.
 pub(super) fn record_mark<'a>(key: &'a [u8], [producer, name, id]: [&'a [u8]; 3]) -> [&'a [u8]; 7] {
-    const SCRIPT: &[u8] = b"redis.pcall('XIDMPRECORD', KEYS[1], unpack(ARGV))";
+    const SCRIPT: &[u8] = b"local reply = redis.pcall('XIDMPRECORD', KEYS[1], unpack(ARGV)) \
+        local text = reply.err or '' \
+        if not (text:find('^ERR [Nn]o such') or text:find('^ERR IID')) then return reply end";
     [b"EVAL", SCRIPT, b"1", key, producer, name, id]
 }
 
