@@ -141,8 +141,8 @@ fn dry_run(
 ) -> CommandResult {
     let (name, args) = (args.at(2), args.tail(3));
     let user = users.get(name).ok_or_else(|| quoting("ERR User '", name, "' not found"))?;
-    let spec =
-        find_command(args).map_err(|_| quoting("ERR Command '", args.at(0), "' not found"))?;
+    let spec = find_command(args).ok().filter(|it| !context.config.disabled_commands.has(it));
+    let spec = spec.ok_or_else(|| quoting("ERR Command '", args.at(0), "' not found"))?;
     if !spec.arity_fits(args.len()) {
         return Err(wrong_arity(spec.full_name));
     }
