@@ -19,7 +19,7 @@
 //! | 12 | the password for copies; deletions of missing keys; logged messages; fences |
 //! | | arrays; vector sets; sets with deadlines |
 //! | | databases above 15, and databases that are closed one by one |
-//! | | users with limits |
+//! | | users with limits; read replicas |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -46,6 +46,8 @@ impl Version {
     pub const DATABASES: Version = Version(12);
     /// Users may have the rules `maxclients=` and `maxrate=`.
     pub const USER_LIMITS: Version = Version(12);
+    /// Nodes that stay learners.
+    pub const READ_REPLICAS: Version = Version(12);
 
     /// Encodes the version minus 1.
     pub fn encode(self) -> [u8; 2] {

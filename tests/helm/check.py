@@ -190,6 +190,14 @@ def operate(kubelet: Kubelet) -> None:
             )
         upgrade("replicas=3")
         await_cluster(kubelet, 3, [])
+    with writer.during("add and remove a read replica"):
+        upgrade("readReplicas=1")
+        await_cluster(kubelet, 4, [])
+        assert founders[0].ctl("nodes").count("duty=read-replica") == 1
+        removal = "remove-node quoring-read-0"
+        wait_for("the removal", lambda: "there is no node" in founders[0].ctl(removal))
+        upgrade("readReplicas=0")
+        await_cluster(kubelet, 3, [])
     assert kubelet.pods == founders, "scaling has restarted pods"
     with writer.during("lose a volume"):
         lose_volume(founders[0])

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raft::eraftpb::{self, ConfState, EntryType, Snapshot};
 
 use super::NodeId;
-use super::roster::Roster;
+use super::roster::{Duty, Roster};
 use crate::ids::{Index, Term};
 
 /// One entry of a group's log.
@@ -125,7 +125,18 @@ impl Members {
             self.learners_next = Vec::new();
             self.auto_leave = false;
         }
+        // The survivor may have been a read replica.
+        for member in self.roster.nodes.iter_mut().filter(|it| it.duty == Duty::ReadReplica) {
+            if self.voters.contains(&member.node) {
+                member.duty = Duty::Full;
+            }
+        }
         self
+    }
+
+    /// The learners that are to become voters, or to be removed.
+    pub fn joining(&self) -> impl Iterator<Item = NodeId> {
+        self.learners.iter().copied().filter(|node| !self.roster.is_read_replica(*node))
     }
 
     /// Whether voters, learners and roster equal `target`'s, outside joint consensus.

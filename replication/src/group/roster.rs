@@ -19,6 +19,8 @@ pub enum Duty {
     Drained,
     /// Drained, and about to be removed.
     Leaving,
+    /// Stays a learner in all groups until it is promoted (`docs/adr/0140`).
+    ReadReplica,
 }
 
 /// A node's entry in the roster.
@@ -130,6 +132,14 @@ impl Roster {
         self.nodes.iter_mut().find(|entry| entry.node == node)
     }
 
+    pub fn read_replicas(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|entry| entry.duty == Duty::ReadReplica).map(|entry| entry.node)
+    }
+
+    pub fn is_read_replica(&self, node: NodeId) -> bool {
+        self.read_replicas().any(|it| it == node)
+    }
+
     /// Whether `node` is a former member.
     pub fn has_removed(&self, node: NodeId) -> bool {
         !self.nodes.is_empty() && node.0 <= self.last_node && self.get(node).is_none()
@@ -163,6 +173,7 @@ impl Roster {
                 Duty::Full => 0,
                 Duty::Drained => 1,
                 Duty::Leaving => 2,
+                Duty::ReadReplica => 3,
             });
             encode_address(address, out);
         }
@@ -193,6 +204,7 @@ impl Roster {
                 [0] => Duty::Full,
                 [1] => Duty::Drained,
                 [2] => Duty::Leaving,
+                [3] => Duty::ReadReplica,
                 [_] => return None,
             };
             nodes.push(RosterEntry {

@@ -11,7 +11,7 @@
 //! | 44 | 19 | its address, as in a roster, and zeros |
 //! | 64 | 2 | its election timeout in ms |
 //! | 66 | 4 | lowest and highest cluster version that its binary supports, less 1 each |
-//! | 70 | 1 | bit 0: it has an encryption key; bit 1: it can use the cluster's archive |
+//! | 70 | 1 | bits: 0 it has an encryption key; 1 it can use the archive; 2 it is not to vote |
 //! | 72 | 16 | its free disk space and its memory in bytes; 0: not to be checked |
 //! | 96 | 4 | CRC32C of all before |
 //!
@@ -38,6 +38,9 @@ const ADDRESS_END: usize = 64;
 const CAPACITY_START: usize = 72;
 pub const ANSWER_BYTES_MAX: usize = 64 << 10;
 
+pub const READ_REPLICAS_NEED_VERSION: &str =
+    "a read replica needs cluster version 12. See quoring-ctl raise-version";
+
 /// A machine's request to join the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
@@ -53,11 +56,12 @@ pub struct JoinRequest {
     pub capabilities: JoinerCapabilities,
 }
 
-/// Whether a joining machine has what the cluster's settings require.
+/// Whether a joining machine has what the cluster's settings require, and what it asks to be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JoinerCapabilities {
     pub has_key: bool,
     pub has_archive: bool,
+    pub is_read_replica: bool,
 }
 
 /// The size of a joining machine.
@@ -119,9 +123,8 @@ impl JoinRequest {
         out.resize(ADDRESS_END, 0);
         out.extend_from_slice(&self.election_timeout_ms.to_le_bytes());
         out.extend_from_slice(&self.applied.encode());
-        out.push(
-            u8::from(self.capabilities.has_key) | u8::from(self.capabilities.has_archive) << 1,
-        );
+        let JoinerCapabilities { has_key, has_archive, is_read_replica } = self.capabilities;
+        out.push(u8::from(has_key) | u8::from(has_archive) << 1 | u8::from(is_read_replica) << 2);
         out.resize(CAPACITY_START, 0);
         out.extend_from_slice(&capacity.disk_bytes.to_le_bytes());
         out.extend_from_slice(&capacity.memory_bytes.to_le_bytes());
@@ -143,8 +146,8 @@ impl JoinRequest {
         let election_timeout_ms = u16::from_le_bytes(take(rest)?);
         let supported = Versions::decode(take(rest)?);
         let [bits] = take(rest)?;
-        let capabilities =
-            JoinerCapabilities { has_key: bits & 1 != 0, has_archive: bits & 2 != 0 };
+        let [has_key, has_archive, is_read_replica] = [1, 2, 4].map(|bit| bits & bit != 0);
+        let capabilities = JoinerCapabilities { has_key, has_archive, is_read_replica };
         Some(JoinRequest {
             cluster,
             directory,
@@ -195,6 +198,9 @@ impl JoinRequest {
 
     /// The refusal for a binary that does not support `version`, if any.
     pub fn lacks_version(&self, version: Version) -> Option<String> {
+        if self.capabilities.is_read_replica && version < Version::READ_REPLICAS {
+            return Some(READ_REPLICAS_NEED_VERSION.into());
+        }
         let checked = UnsupportedVersion::check(self.applied, version);
         checked.err().map(|error| {
             let UnsupportedVersion { version, applied: supported } = error;
@@ -297,7 +303,7 @@ mod tests {
         let (shards, election_timeout_ms) = (4, 300);
         let supported = Versions { least: Version(1), most: Version(4) };
         let cluster = [1; 16];
-        let capabilities = JoinerCapabilities { has_key: false, has_archive: true };
+        let capabilities = JoinerCapabilities { has_archive: true, ..Default::default() };
         let question = JoinRequest {
             cluster,
             directory,

@@ -74,7 +74,8 @@ impl RefusalKind {
                 "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
                  RAISE-VERSION and the version, or GROW and the token, or SHARDS, \
                  SPREAD [replicas], TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, \
-                 LEAD shard node, SPLIT [shards], FORGET node, LIST, SETTINGS, EVENTS",
+                 LEAD shard node, SPLIT [shards], FORGET node, PROMOTE node, LIST, \
+                 SETTINGS, EVENTS",
             ),
             Self::InDoubt => (
                 "ERR This node has lost the lead",

@@ -158,6 +158,9 @@ pub(crate) fn await_cluster(
 }
 
 fn join_request(config: &Config, directory: DirectoryId, address: SocketAddr) -> JoinRequest {
+    let is_read_replica = config.joins_as_read_replica;
+    // An older node would admit a read replica as a voter. It does refuse this range.
+    let least = if is_read_replica { Version::READ_REPLICAS } else { config.applied.least };
     JoinRequest {
         // The peer supplies the cluster id.
         cluster: [0; 16],
@@ -165,10 +168,11 @@ fn join_request(config: &Config, directory: DirectoryId, address: SocketAddr) ->
         shards: config.shards.unwrap_or(0) as u16,
         address,
         election_timeout_ms: config.election_timeout_ms as u16,
-        applied: config.applied,
+        applied: Versions { least, ..config.applied },
         capabilities: JoinerCapabilities {
             has_key: config.encryption.is_on(),
             has_archive: config.is_local(ARCHIVE),
+            is_read_replica,
         },
     }
 }
@@ -402,8 +406,11 @@ impl Joining<'_> {
         Ok(())
     }
 
-    /// Forms a cluster of the waiting servers, numbered in address order.
+    /// Forms a cluster of the waiting servers, numbered in address order. Read replicas join later.
     fn init(&mut self) -> Result<Identity, String> {
+        if self.config.joins_as_read_replica {
+            return Err("a read replica cannot form a cluster: use a node that is to vote".into());
+        }
         self.waiting_peers.retain(|_, (_, at)| at.elapsed() < PEER_TIMEOUT);
         let is_present = |name: &&String| {
             let resolved = found(name);
@@ -444,8 +451,9 @@ impl Joining<'_> {
         if self.awaits_restore && !self.waiting_peers.keys().all(has_heard) {
             return Err(RefusalKind::Busy.because("the other nodes are learning of the restore"));
         }
-        let mut members: Vec<(SocketAddr, DirectoryId)> =
-            self.waiting_peers.iter().map(|(at, (request, _))| (*at, request.directory)).collect();
+        let requests = self.waiting_peers.values().map(|(request, _)| request);
+        let founders = requests.filter(|request| !request.capabilities.is_read_replica);
+        let mut members = Vec::from_iter(founders.map(|it| (it.address, it.directory)));
         members.push((self.local_request.address, self.local_request.directory));
         members.sort_unstable_by_key(|(at, _)| *at);
         let numbered = || (1..).zip(&members);

@@ -51,7 +51,7 @@ pub fn recover_children<D: CheckpointDirectory, L: EntryStream>(
     // By parent: the last entry to replay, if any is needed.
     let mut ends = vec![None; shards.count()];
     for parent in parents {
-        if split.groups.get(parent).is_some_and(|it| !it.1.contains(&plan.identity.node)) {
+        if split.is_vacant_at(parent, plan.identity.node) {
             shards.put(Box::new(Shard::new(parent as u16, plan.hasher.clone())));
             continue;
         }

@@ -1,4 +1,4 @@
-//! Tests unattended operation: founding, replacing nodes, `/syncedz` and `can-stop`.
+//! Tests unattended operation: founding, replacing nodes, read replicas, `/syncedz` and `can-stop`.
 
 use std::ffi::OsStr;
 use std::time::{Duration, Instant};
@@ -26,17 +26,21 @@ struct Site {
 impl Site {
     /// Three founders, and a fourth machine that is off.
     fn found() -> Site {
+        let mut site = Site::prepare();
+        (0..3).for_each(|place| site.launch(place, ""));
+        (0..3).for_each(|place| site.await_synced(place));
+        site.await_members(3);
+        site
+    }
+
+    fn prepare() -> Site {
         let machine = |_| Machine {
             server: None,
             directory: tempfile::tempdir().unwrap(),
             peers: Port::reserve().unwrap(),
             metrics: Port::reserve().unwrap(),
         };
-        let mut site = Site { machines: (0..4).map(machine).collect() };
-        (0..3).for_each(|place| site.launch(place, ""));
-        (0..3).for_each(|place| site.await_synced(place));
-        site.await_members(3);
-        site
+        Site { machines: (0..4).map(machine).collect() }
     }
 
     fn launch(&mut self, place: usize, more: &str) {
@@ -169,4 +173,50 @@ fn lagging_node_is_not_synced_and_no_other_can_stop() {
     let keyspace = site.server(2).client().unwrap().run("INFO keyspace").unwrap().flat();
     assert!(keyspace.contains("keys=6,"), "{keyspace}");
     site.await_ctl(&format!("{can_stop} --wait 60"), true, "can stop");
+}
+
+#[test]
+fn read_replica_serves_without_a_vote_until_it_is_promoted() {
+    let mut site = Site::found();
+    site.launch(3, "--read-replica yes --cluster-enabled no");
+    site.await_synced(3);
+    site.await_reply(3, "SET a forwarded", |it| it == "OK");
+    let mut reader = site.server(3).client().unwrap();
+    reader.run("READONLY").unwrap();
+    retry(|| (reader.run("GET a").unwrap().flat() == "forwarded", "no value".into()));
+    site.await_ctl("status", true, "read replica");
+    site.await_ctl("shards", true, "");
+    site.await_ctl("leaders spread", false, "read replicas need a single leader");
+    for words in ["can-stop 4", "drain 4", "undrain 4"] {
+        site.await_ctl(words, true, "");
+    }
+    site.await_ctl("nodes", true, "role=learner duty=read-replica");
+
+    site.kill(3);
+    site.await_ctl("promote-node 4", false, "node 4 is down");
+    site.await_ctl(&format!("can-stop {}", site.name(1)), true, "");
+    site.launch(3, "--read-replica yes");
+    site.await_ctl("promote-node 4", true, "OK");
+    site.await_reply(0, "NODES", |it| it.matches("role=voter duty=full").count() == 4);
+    site.await_ctl("events", true, "node 4 is being promoted");
+}
+
+#[test]
+fn read_replica_founds_nothing_and_survives_the_voters_by_force() {
+    let mut site = Site::prepare();
+    site.launch(3, "--read-replica yes");
+    site.await_reply(3, "NODES INIT", |it| it.contains("a read replica cannot form a cluster"));
+    (0..3).for_each(|place| site.launch(place, ""));
+    site.await_synced(3);
+    site.await_ctl("nodes", true, "role=learner duty=read-replica");
+    site.await_reply(0, "SET a kept", |it| it == "OK");
+    site.await_reply(0, "WAIT 3 0", |it| it == "3");
+
+    (0..4).for_each(|place| site.kill(place));
+    let directory = site.machines[3].directory.path().as_os_str();
+    let consent = OsStr::new("--yes-i-accept-losing-acknowledged-writes");
+    assert!(ctl(&[OsStr::new("force-quorum"), directory, consent]).unwrap().0);
+    site.launch(3, "--read-replica yes");
+    site.await_reply(3, "GETSET a new", |it| it == "kept");
+    site.await_reply(3, "NODES", |it| it.contains("role=voter duty=full leads=yes"));
 }

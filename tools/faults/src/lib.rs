@@ -188,6 +188,8 @@ listed_enum! {
         LeaseByWallClock,
         /// A learner's acknowledgement counts for a voter.
         LearnerCounted,
+        /// A read replica becomes a voter once it has caught up.
+        ReadReplicaVotes,
         /// Leadership is transferred before all executed commands are answered.
         HandoverUndrained,
         /// A follower expires keys by its own clock.

@@ -9,6 +9,9 @@ image:
 
 # Run quoring-ctl remove-node before lowering this. More than 7 need spread leaders.
 replicas: 3
+# Further pods that neither vote nor lead. With `replicas`, at most 7. Run quoring-ctl remove-node
+# before lowering this.
+readReplicas: 0
 # Only `quoring-ctl split` changes it later. A shard uses one core at a time.
 shards: 16
 # The most cores that the load may activate.

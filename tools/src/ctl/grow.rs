@@ -85,6 +85,7 @@ fn describe(line: &str) -> Option<String> {
     let activity = match (field("role=")?, field("link=")) {
         ("voter", Some("up")) => VOTES,
         ("voter", _) => "is down",
+        _ if field("duty=") == Some(super::nodes::READ_REPLICA) => "is a read replica",
         _ => "is catching up",
     };
     Some(format!("node {} at {} {activity}", field("node=")?, field("address=")?))

@@ -20,6 +20,9 @@ use super::parallel;
 use super::shards::{Change, WaitFlags};
 use crate::ctl::wait::wait_until;
 
+/// The duty of a node that stays a learner.
+pub(super) const READ_REPLICA: &str = "read-replica";
+
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -142,8 +145,15 @@ pub fn drain(server: &Server, node: u64, wait: WaitFlags, out: &mut impl Write) 
 
 /// Lets the node lead again.
 pub fn undrain(server: &Server, node: u64, out: &mut impl Write) -> Result<bool> {
-    let is_full = |nodes: &str| has_duty(nodes, node, "full");
+    let is_full = |nodes: &str| ["full", READ_REPLICA].iter().any(|it| has_duty(nodes, node, it));
     send_and_await(server, &["NODES", "UNDRAIN", &node.to_string()], is_full, RETRY_TIMEOUT, out)
+}
+
+/// Makes a read replica a voter, and waits until it votes in all shards.
+pub fn promote(server: &Server, node: u64, wait: WaitFlags, out: &mut impl Write) -> Result<bool> {
+    let is_voter = |line: &str| !is_gone(line, node) && field(line, "role") == Some("voter");
+    let args = ["NODES", "PROMOTE", &node.to_string()];
+    send_and_await(server, &args, |nodes| nodes.lines().any(is_voter), wait.duration(), out)
 }
 
 /// A user may be allowed NODES but not INFO.
@@ -198,6 +208,7 @@ fn has_duty(nodes: &str, node: u64, duty: &str) -> bool {
 fn is_drained(nodes: &str, node: u64) -> bool {
     let leader = nodes.lines().find(|line| line.contains(" leads=yes "));
     has_duty(nodes, node, "drained") && leader.is_some_and(|line| is_gone(line, node))
+        || has_duty(nodes, node, READ_REPLICA)
 }
 
 /// Raises the cluster to `version`, or to the one that [`next_version`] chooses. The number is
@@ -268,7 +279,8 @@ pub fn say_how_to_add(out: &mut impl Write) -> Result<bool> {
         out,
         "To add a node, start quoring with an empty --dir, --join HOST:PEERPORT of any node of \
          the cluster, and the cluster's --cluster-token. It catches up as a learner, \
-         then becomes a voter; `quoring-ctl nodes` shows the progress.\n\
+         then becomes a voter; `quoring-ctl nodes` shows the progress. With --read-replica yes \
+         it stays a learner.\n\
          With a plan: run `quoring-ctl plan NEW-HOST`, and install its bundle there."
     )?;
     Ok(true)

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use folder::Folder;
-use kit::{AWAITS_RESTORE, Kit, Plan, STANDBY_OF, Texts};
+use kit::{AWAITS_RESTORE, Kit, Plan, READ_REPLICA, STANDBY_OF, Texts};
 use profile::Profile;
 
 use super::client::{Link, Server};
@@ -47,6 +47,9 @@ pub struct Options {
     archive: Option<String>,
     #[command(flatten)]
     changes: Changes,
+    /// A further host that neither votes nor leads; may be repeated
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
+    read_replica: Vec<String>,
     /// Take a host out of the plan, after `remove-node`; may be repeated
     #[arg(long, value_name = "HOST", value_parser = parse_host)]
     remove: Vec<String>,
@@ -142,7 +145,7 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
 }
 
 fn warnings(plan: &Plan) -> Vec<String> {
-    let count = plan.hosts.len();
+    let count = plan.voters().count();
     let of_count = match count {
         ..3 => Some("with fewer than three nodes, the loss of one stops the cluster".into()),
         _ if count.is_multiple_of(2) => {
@@ -246,7 +249,11 @@ impl Options {
                 self.out.join(kit::DIRECTORY).join(kit::PLAN).display()
             );
         }
-        plan.hosts.extend(self.hosts.iter().cloned());
+        plan.hosts.extend(self.hosts.iter().chain(&self.read_replica).cloned());
+        for host in &self.read_replica {
+            let settings = plan.host_settings.entry(host.clone()).or_default();
+            settings.insert(READ_REPLICA.into(), "yes".into());
+        }
         for host in &self.remove {
             ensure!(plan.hosts.remove(host), "the plan has no host {host}");
         }

@@ -402,7 +402,7 @@ commands! {
         arity: -1, flags: [ADMIN NOSCRIPT STALE], acl: [], keys: [],
         run: Server(Failover), place: Node,
     }
-    "nodes" "[REMOVE node:int | DRAIN node:int | UNDRAIN node:int \
+    "nodes" "[REMOVE node:int | DRAIN node:int | UNDRAIN node:int | PROMOTE node:int \
         | SPLIT [count:int] | LIST | SETTINGS | EVENTS | SHARDS | SPREAD [replicas:int] | TOGETHER \
         | BALANCE (ON | OFF | PLAN):balancing \
         | MOVE (shard:int from:int to:int):replica | LEAD (shard:int node:int):lead \

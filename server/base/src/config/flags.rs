@@ -385,6 +385,9 @@ fn check(config: &Config) -> Result<(), ConfigError> {
     // Stored users may protect the server, so an existing directory is checked after recovery.
     if !config.dir.join("node.toml").exists() {
         config.check_protection().map_err(ConfigError)?;
+        if config.joins_as_read_replica && config.join.is_none() {
+            return refuse("read-replica needs join, with the address of a member".into());
+        }
     }
     if config.is_member() && config.client_ports().any(|port| port == config.peer_port && port != 0)
     {

@@ -188,6 +188,8 @@ pub struct Config {
     /// The data needs tiering, which neither this node's file nor its cluster names yet.
     pub adopts_tiering: bool,
     pub join_checks_capacity: bool,
+    /// Matters only until the node has joined. The roster then has its duty.
+    pub joins_as_read_replica: bool,
     /// Whether a new database begins incomplete, so that it serves no application.
     pub awaits_restore: bool,
     pub unix_socket: unix_socket::UnixSocket,
@@ -375,6 +377,7 @@ impl Default for Config {
             event_streams: EventStreams::default(),
             adopts_tiering: false,
             join_checks_capacity: true,
+            joins_as_read_replica: false,
             awaits_restore: false,
             unix_socket: Default::default(),
             shards: None,

@@ -48,11 +48,23 @@ impl OnlineSplit {
         usize::from(child) * self.point.parents.len() / self.point.shards
     }
 
+    /// Whether a node has no replica of this parent, and so none of its children.
+    pub fn is_vacant_at(&self, parent: usize, node: u64) -> bool {
+        self.groups.get(parent).is_some_and(|(_, voters)| !voters.contains(&node))
+            && !self.decoded_roster().is_read_replica(NodeId(node))
+    }
+
+    fn decoded_roster(&self) -> Roster {
+        Roster::decode(&self.roster).unwrap_or_default()
+    }
+
     /// The position and members with which a child begins at this node.
     pub fn base_of(&self, child: u16, node: u64) -> SnapshotMeta {
-        let members = self.groups.get(self.parent_of(child)).map(|(_, voters)| Members {
-            roster: Roster::decode(&self.roster).unwrap_or_default(),
-            is_vacant: !voters.contains(&node),
+        let (parent, roster) = (self.parent_of(child), self.decoded_roster());
+        let members = self.groups.get(parent).map(|(_, voters)| Members {
+            learners: roster.read_replicas().collect(),
+            roster,
+            is_vacant: self.is_vacant_at(parent, node),
             ..Members::of_voters(voters.iter().copied().map(NodeId))
         });
         let members = members.unwrap_or_default();

@@ -75,7 +75,7 @@ fn failover(context: &mut Context, replication: &mut Replication, args: Args<'_>
     Err(CommandError::new(match leader {
         _ if replication.leadership.leads() => "ERR You should send CLUSTER FAILOVER to a replica",
         _ if !replication.may_lead(context, NodeId(context.node.node)) => {
-            "ERR This node is drained or removed, and may not lead"
+            "ERR This node is drained, removed or a read replica, and may not lead"
         }
         None => "ERR Master is down or failed. A majority elects the next one by itself",
         Some(leader) => {

@@ -28,7 +28,7 @@ use crate::store::Store;
 
 /// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …
 /// | SPREAD [replicas] | TOGETHER | BALANCE ON|OFF|PLAN | SHARDS | MOVE shard from to
-/// | LEAD shard node | SPLIT [shards] | LIST | SETTINGS | EVENTS]
+/// | LEAD shard node | PROMOTE node | SPLIT [shards] | LIST | SETTINGS | EVENTS]
 pub(crate) fn nodes_command(
     context: &Context,
     fan_outs: &mut FanOuts,
@@ -95,6 +95,7 @@ pub(crate) fn describe_nodes(
             Duty::Full => "full",
             Duty::Drained => "drained",
             Duty::Leaving => "leaving",
+            Duty::ReadReplica => "read-replica",
         };
         let link = match () {
             () if node == local_node || is_responsive(replication, groups, node) => "up",
@@ -246,6 +247,7 @@ fn parse_membership_request(args: Args<'_>) -> Option<MembershipChange> {
     let constructors = [
         ("remove", MembershipChange::Remove as fn(NodeId) -> MembershipChange),
         ("forget", MembershipChange::Forget),
+        ("promote", MembershipChange::Promote),
         ("drain", MembershipChange::Drain),
         ("undrain", MembershipChange::Undrain),
     ];

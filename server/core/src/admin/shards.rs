@@ -56,14 +56,16 @@ fn error_response(why: &str) -> CoreResponse {
 /// One line for the cluster, one per node, and one per shard.
 fn describe_shards(context: &Context, replication: &Replication) -> String {
     let (roster, shard_count) = (replication.roster(), context.shard_count());
+    let nodes: Vec<NodeId> = roster.nodes.iter().map(|member| member.node).collect();
+    let (read_replicas, voters): (Vec<NodeId>, Vec<NodeId>) =
+        nodes.iter().partition(|node| roster.is_read_replica(**node));
     let (leaders, replicas) = match roster.layout.leaders {
-        Leaders::Together => ("together", roster.nodes.len()),
-        Leaders::Spreading => ("spreading", roster.nodes.len()),
+        Leaders::Together => ("together", voters.len()),
+        Leaders::Spreading => ("spreading", voters.len()),
         Leaders::Spread => ("spread", roster.layout.replicas.into()),
     };
     let balance = if roster.layout.is_spread() && roster.layout.is_balanced { "on" } else { "off" };
     let mut text = format!("leaders={leaders} replicas={replicas} balance={balance}\r\n");
-    let nodes: Vec<NodeId> = roster.nodes.iter().map(|member| member.node).collect();
     for node in &nodes {
         text += &format!(
             "node={} zone={}\r\n",
@@ -78,7 +80,11 @@ fn describe_shards(context: &Context, replication: &Replication) -> String {
         text += &match replication.spread.report_of(shard as u16) {
             _ if !roster.layout.is_spread() => {
                 let leader = replication.leadership.leader(context).map_or(0, |node| node.0);
-                format!("leader={leader} voters={} learners=", list(&nodes))
+                format!(
+                    "leader={leader} voters={} learners={}",
+                    list(&voters),
+                    list(&read_replicas)
+                )
             }
             Some(report) => describe_report(context, replication, report),
             None => "leader=0 voters= learners=".into(),

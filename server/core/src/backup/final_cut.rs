@@ -122,8 +122,10 @@ fn has_majority(core: &Core, counts: impl Fn(Option<ShutdownStage>) -> bool) -> 
 /// happens at the end of a rolling change to an encrypted archive.
 fn is_last_archiver(Core { context, checkpoints, replication, .. }: &Core) -> bool {
     let local_node = NodeId(context.node.node);
-    let is_unfit =
-        |(node, _)| replication.membership.unfit_reason(node) == Some(UnfitReason::Setting);
+    let is_unfit = |(node, _)| {
+        replication.membership.unfit_reason(node) == Some(UnfitReason::Setting)
+            || replication.roster().is_read_replica(node)
+    };
     checkpoints.archiving.shutdowns.stage_of(local_node).is_some()
         && !checkpoints.archiving.is_unusable()
         && replication.leadership.mode() != Mode::PerShard

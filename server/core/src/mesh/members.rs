@@ -122,7 +122,10 @@ pub enum MembershipChange {
     Add {
         address: SocketAddr,
         directory: DirectoryId,
+        is_read_replica: bool,
     },
+    /// Let a read replica become a voter.
+    Promote(NodeId),
     Remove(NodeId),
     /// Remove a dead node at once, although shards without a majority still count on it.
     Forget(NodeId),
@@ -257,6 +260,7 @@ impl MembershipChange {
     pub fn name(self) -> &'static str {
         match self {
             MembershipChange::Add { .. } => "add",
+            MembershipChange::Promote(_) => "promote",
             MembershipChange::Remove(_) => "remove",
             MembershipChange::Forget(_) => "forget",
             MembershipChange::Drain(_) => "drain",

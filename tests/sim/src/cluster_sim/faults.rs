@@ -153,6 +153,9 @@ impl World {
     /// rest; swap in the copy and stop the leader. One node at a time, as with wipes.
     pub(crate) fn put_back_copy(&mut self, machine: usize) {
         let members = self.members();
+        if self.is_read_replica(machine) {
+            return;
+        }
         let none_wiped = !self.machines.iter().any(Machine::is_wiped);
         let leader = self.leaders.values().next_back().copied().unwrap_or(machine);
         if self.calm {

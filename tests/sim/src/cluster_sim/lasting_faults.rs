@@ -30,7 +30,7 @@ impl World {
     /// Call in a healthy cluster, after all other checks.
     pub(super) fn check_random_lasting_fault(&mut self) -> Result<(), String> {
         let Plan { only, kinds, archive_mistakes, seed, .. } = self.plan;
-        let mut members = self.members();
+        let mut members = self.voters();
         if only.is_some() || kinds == 0 || archive_mistakes || members.len() < 3 {
             return Ok(());
         }

@@ -23,6 +23,18 @@ impl World {
         nodes.map(|member| member.node.0 as usize - 1).collect()
     }
 
+    /// The members that are not read replicas.
+    pub(crate) fn voters(&self) -> Vec<usize> {
+        let mut members = self.members();
+        members.retain(|machine| !self.is_read_replica(*machine));
+        members
+    }
+
+    /// According to the newest leader of shard 0.
+    pub(crate) fn is_read_replica(&self, machine: usize) -> bool {
+        self.roster().is_some_and(|roster| roster.is_read_replica(NodeId(machine as u64 + 1)))
+    }
+
     pub(crate) fn newest_leader(&self) -> Option<usize> {
         let term = |machine: &Machine| {
             let replica = machine.node()?.core(0).see().replica(0)?;
@@ -79,7 +91,8 @@ impl World {
             return self.boot(number);
         }
         let address = self.machines[number].address();
-        self.order(MembershipChange::Add { address, directory });
+        let is_read_replica = self.plan.has_read_replica && number as u64 == self.plan.nodes;
+        self.order(MembershipChange::Add { address, directory, is_read_replica });
         let delay_ns = self.rng.below(RETRY_NS_MAX);
         self.after(delay_ns, Event::Admit);
         Ok(())
@@ -91,7 +104,7 @@ impl World {
         let all_intact = self.machines.iter().all(|machine| !machine.is_rotten);
         // A node still joining would rejoin with an ID that does not match its machine.
         let has_joined = members.contains(&machine) && self.joining != Some(machine);
-        if all_intact && members.len() > 2 && has_joined {
+        if all_intact && self.voters().len() > 2 && has_joined {
             self.outcome.removed += 1;
             self.order(MembershipChange::Remove(NodeId(machine as u64 + 1)));
         }
@@ -143,6 +156,8 @@ impl World {
         let undrains = self.rng.below(2) == 0;
         self.order(if undrains {
             MembershipChange::Undrain(node)
+        } else if self.is_read_replica(machine) {
+            MembershipChange::Promote(node)
         } else {
             MembershipChange::Drain(node)
         });
@@ -172,7 +187,7 @@ impl World {
         let settled = (self.joining.is_none() || full)
             && self.to_replace == 0
             && !self.is_growing
-            && goal.learners.is_empty()
+            && goal.joining().next().is_none()
             && self.has_current_addresses(&goal.roster)
             && goal.roster.nodes.iter().all(|member| member.duty != Duty::Leaving);
         settled

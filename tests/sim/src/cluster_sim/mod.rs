@@ -105,6 +105,8 @@ mod pauses;
 #[cfg(test)]
 mod publications;
 #[cfg(test)]
+mod read_replicas;
+#[cfg(test)]
 mod regressions;
 #[cfg(test)]
 mod scans;

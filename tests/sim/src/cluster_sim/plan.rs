@@ -84,6 +84,8 @@ pub struct Plan {
     pub heals: bool,
     /// A node is lost for good, or another machine claims its name.
     pub loses_node: bool,
+    /// The first machine that joins is a read replica. An operator may promote it.
+    pub has_read_replica: bool,
     /// An operator wipes any nodes except one at once, and restarts them again and again.
     pub wipes_many: bool,
     /// Where every command is large, so is every undo and every command of a woken client.
@@ -136,6 +138,7 @@ impl Plan {
             splits: false,
             heals: seed % 39 > 13,
             loses_node: false,
+            has_read_replica: false,
             wipes_many: seed.is_multiple_of(3),
             all_huge: seed % 7 == 3,
         }

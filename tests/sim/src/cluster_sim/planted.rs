@@ -186,6 +186,7 @@ pub fn plan(seed: u64) -> Plan {
         splits: false,
         heals: false,
         loses_node: false,
+        has_read_replica: false,
         wipes_many: false,
         all_huge: false,
     }

@@ -284,6 +284,9 @@ impl World {
             rare_ways: Vec::new(),
         };
         world.begin()?;
+        if plan.has_read_replica {
+            world.add_machine();
+        }
         Ok(world)
     }
 

@@ -87,5 +87,9 @@ fn cluster_plan(seed: u64, features: Features, rng: &mut Rng) -> Plan {
     } else if rng.below(6) == 0 && !features.has(Standby) {
         plan = plan.with_loss();
     }
-    if features.has(SpreadLeaders) { plan.spread() } else { plan }
+    if features.has(SpreadLeaders) {
+        return plan.spread();
+    }
+    let takes_replica = !(plan.upgrades || plan.grows || plan.loses_node || features.has(Standby));
+    Plan { has_read_replica: takes_replica && rng.below(3) == 0, ..plan }
 }

@@ -35,7 +35,7 @@ pub(crate) fn roster(random: &mut Random) -> Roster {
         let node = roster.add(address(random), DirectoryId(bytes(random)));
         let is_pinned = roster.version >= Version(5) && random.percent(70);
         let member = roster.get_mut(node).expect("it was added");
-        member.duty = *random.pick(&[Duty::Full, Duty::Drained, Duty::Leaving]);
+        member.duty = *random.pick(&[Duty::Full, Duty::Drained, Duty::Leaving, Duty::ReadReplica]);
         member.key = is_pinned.then(|| Fingerprint(bytes(random)));
     }
     roster

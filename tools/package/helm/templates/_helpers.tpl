@@ -12,6 +12,16 @@ app.kubernetes.io/name: {{ quote .Chart.Name }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
+{{/* The name of the read replicas' StatefulSet and Service. */}}
+{{- define "quoring.readName" -}}
+{{ include "quoring.name" . | trunc 47 | trimSuffix "-" }}-read
+{{- end -}}
+
+{{- define "quoring.readSelector" -}}
+{{ include "quoring.selector" . }}
+quoring/role: read-replica
+{{- end -}}
+
 {{- define "quoring.labels" -}}
 {{ include "quoring.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
@@ -111,9 +121,9 @@ whose volume is bound to a shared machine could not be scheduled again.
 
 {{/* Kubernetes refuses a new size in a StatefulSet. This stops the upgrade first, with the steps. */}}
 {{- define "quoring.checkSize" -}}
-{{- $name := include "quoring.name" . -}}
 {{- $size := .Values.persistence.size -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- range $name := list (include "quoring.name" .) (include "quoring.readName" .) -}}
+{{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace $name -}}
   {{- $stored := (first .spec.volumeClaimTemplates).spec.resources.requests.storage -}}
   {{- /* Sizes in different units may be equal. */ -}}
   {{- if and (ne $stored $size) (eq (regexFind "[^0-9]+" $stored) (regexFind "[^0-9]+" $size)) -}}
@@ -125,5 +135,6 @@ whose volume is bound to a shared machine could not be scheduled again.
     {{- end -}}
     {{- fail (append $steps (printf "%s delete statefulset %s --cascade=orphan" $kubectl $name) | join "\n  ") -}}
   {{- end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}

@@ -8,6 +8,8 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "quoring.selector" . | nindent 6 }}
+    # Read replicas do not count towards the majority.
+    matchExpressions: [{ key: quoring/role, operator: DoesNotExist }]
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1

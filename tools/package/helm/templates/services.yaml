@@ -26,3 +26,18 @@ spec:
   ports:
     - { name: client, port: 6379, targetPort: client }
     - { name: peer, port: 16379, targetPort: peer }
+{{- if .Values.readReplicas }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "quoring.readName" . }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "quoring.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: {{- include "quoring.readSelector" . | nindent 4 }}
+  ports:
+    - { name: client, port: 6379, targetPort: client }
+{{- end }}

@@ -1,24 +1,27 @@
 {{- $name := include "quoring.name" . -}}
 {{- $secrets := dict "tls" .Values.tls.existingSecret "encryption" .Values.encryption.existingSecret -}}
 {{- include "quoring.checkSize" . -}}
+{{- range $isRead := ternary (list false true) (list false) (gt (int .Values.readReplicas) 0) }}
+{{- with $ }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "quoring.name" . }}
+  name: {{ ternary (include "quoring.readName" .) $name $isRead }}
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "quoring.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ ternary .Values.readReplicas .Values.replicas $isRead }}
   serviceName: {{ $name }}-nodes
   # No pod is ready before a majority runs.
   podManagementPolicy: Parallel
   minReadySeconds: {{ .Values.minReadySeconds }}
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
   selector:
-    matchLabels: {{- include "quoring.selector" . | nindent 6 }}
+    matchLabels: {{- include (ternary "quoring.readSelector" "quoring.selector" $isRead) . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "quoring.selector" . | nindent 8 }}
+      labels: {{- include (ternary "quoring.readSelector" "quoring.selector" $isRead) . | nindent 8 }}
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
@@ -39,6 +42,8 @@ spec:
           whenUnsatisfiable: {{ $policy }}
           labelSelector:
             matchLabels: {{- include "quoring.selector" $ | nindent 14 }}
+            # The voters are spread by themselves.
+            matchExpressions: [{ key: quoring/role, operator: {{ ternary "Exists" "DoesNotExist" $isRead }} }]
         {{- end }}
       containers:
         - name: quoring
@@ -46,6 +51,9 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [quoring]
           args: {{- include "quoring.args" . | trim | nindent 12 }}
+            {{- if $isRead }}
+            - --read-replica=yes
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -120,3 +128,5 @@ spec:
         {{- end }}
         resources:
           requests: { storage: {{ .Values.persistence.size }} }
+{{- end }}
+{{- end }}

@@ -234,6 +234,15 @@ enum Action {
         #[command(flatten)]
         at: ServerFlags,
     },
+    /// Make a read replica a voter
+    PromoteNode {
+        /// The node's number or name
+        node: String,
+        #[command(flatten)]
+        wait: WaitFlags,
+        #[command(flatten)]
+        at: ServerFlags,
+    },
     #[command(flatten)]
     Shard(ShardAction),
     /// Increase the number of shards while clients are served
@@ -334,7 +343,10 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Daily", &["status", "top", "events", "console", "cli", "can-stop", "apply"]),
     ("Backup", &["archive", "restore", "undo-flush", "restore-shard"]),
     ("Setup", &["plan", "install", "init", "doctor", "ready", "dev"]),
-    ("Membership", &["nodes", "add-node", "remove-node", "drain", "undrain", "raise-version"]),
+    (
+        "Membership",
+        &["nodes", "add-node", "remove-node", "promote-node", "drain", "undrain", "raise-version"],
+    ),
     ("Scaling", &["grow", "split", "shards", "leaders", "move-shard", "balance"]),
     ("Data", &["import", "export", "migrate", "discard", "mirror", "changes", "delete-keys"]),
     ("Standby", &["promote", "follow"]),
@@ -517,6 +529,10 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
             let node = nodes::resolve(&server, &node)?;
             client_drain::undrain(&server, &addresses, node, out)?;
             nodes::undrain(&server, node, out)
+        }
+        Action::PromoteNode { node, wait, at } => {
+            let server = at.server()?;
+            nodes::promote(&server, nodes::resolve(&server, &node)?, wait, out)
         }
         Action::Shard(action) => action.run(out),
         Action::Split { options, at } => tools::ctl::split::split(&options, &at.server()?, out),

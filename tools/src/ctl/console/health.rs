@@ -201,7 +201,11 @@ impl Health {
             }
             (true, true) => {}
         }
-        if node.is_up && (node.is_behind || !node.is_voter) {
+        if node.is_up && node.is_read_replica {
+            if node.is_behind {
+                add(Warn, "is catching up", "Its readers get old data.", "nodes", source);
+            }
+        } else if node.is_up && (node.is_behind || !node.is_voter) {
             let level = if node.is_voter { Warn } else { Note };
             add(
                 level,

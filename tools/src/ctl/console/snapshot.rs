@@ -34,6 +34,7 @@ pub(crate) struct NodeView {
     pub zone: String,
     pub address: String,
     pub is_voter: bool,
+    pub is_read_replica: bool,
     /// The node that supplied this snapshot has a link to it.
     pub is_up: bool,
     /// It does not count towards a majority yet, by the rule of `can-stop`.
@@ -153,6 +154,7 @@ impl NodeView {
             zone: text("zone").filter(|zone| *zone != "none").unwrap_or_default().into(),
             address: peer.server.as_ref().map_or(UNKNOWN_ADDRESS.into(), Server::address),
             is_voter: text("role") != Some("learner"),
+            is_read_replica: text("duty") == Some(crate::ctl::nodes::READ_REPLICA),
             is_up: nodes.source.is_some() && text("link").is_none_or(|link| link == "up"),
             is_behind: nodes.leaders().any(|(_, info)| sends_catch_up(info))
                 || has_leader && text("link") == Some("up") && unhealthy_reason(line).is_some(),

@@ -7,7 +7,9 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use super::certificates;
-use super::kit::{AWAITS_RESTORE, CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan, TOKEN, Texts};
+use super::kit::{
+    AWAITS_RESTORE, CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan, READ_REPLICA, TOKEN, Texts,
+};
 
 pub(super) const CERTIFICATE: &str = "tls.crt";
 pub(crate) const TLS_KEY: &str = "tls.key";
@@ -29,7 +31,7 @@ pub(super) const RESERVED: [&str; 12] = [
 ];
 
 /// These matter only at a node's first start.
-pub(crate) const NOT_COMPARED: [&str; 3] = [AWAITS_RESTORE, "shards", "standby-of"];
+pub(crate) const NOT_COMPARED: [&str; 4] = [AWAITS_RESTORE, READ_REPLICA, "shards", "standby-of"];
 /// A restart of one node with another value would cut it off from its data or its cluster.
 pub(super) const FIXED: [&str; 5] =
     ["dir", "durability", "election-timeout-ms", "peer-port", "tls-port"];
@@ -69,7 +71,7 @@ impl Bundle {
             ("bind", bind),
             ("port", "0"),
             ("advertise", host),
-            ("join", &plan.addresses(plan.config()?.peer_port).join(",")),
+            ("join", &plan.founders()?),
             ("requirepass", &kit.read(PASSWORD)?),
             ("cluster-token", &kit.read(TOKEN)?),
             ("archive", &plan.archive),

@@ -45,6 +45,7 @@ pub(crate) const SECRETS: [&str; 3] = [PASSWORD, TOKEN, DATA_KEY];
 /// The setting of a recovery that has not ended.
 pub(crate) const AWAITS_RESTORE: &str = "awaits-restore";
 pub(crate) const STANDBY_OF: &str = "standby-of";
+pub(super) const READ_REPLICA: &str = "read-replica";
 
 /// A new plan records these, so that a later release's defaults do not change it.
 const DEFAULTS: [(&str, &str); 5] = [
@@ -168,7 +169,8 @@ impl Plan {
     }
 
     pub(super) fn check(&self) -> Result<()> {
-        ensure!(!self.hosts.is_empty(), "name the machines: plan HOST… --archive URL");
+        ensure!(self.voters().next().is_some(), "name the machines: plan HOST… --archive URL");
+        ensure!(!self.settings.contains_key(READ_REPLICA), "name read replicas by --read-replica");
         self.hosts.iter().chain(&self.shared_names).try_for_each(|it| parse_host(it).map(drop))?;
         ensure!(
             self.is_in_s3() || self.archive.starts_with('/'),
@@ -213,18 +215,32 @@ impl Plan {
         config_of(&self.settings)
     }
 
+    /// The hosts that are not read replicas.
+    pub(super) fn voters(&self) -> impl Iterator<Item = &String> {
+        let config = |host| config_of(self.host_settings.get(host)?).ok();
+        self.hosts
+            .iter()
+            .filter(move |host| config(*host).is_none_or(|it| !it.joins_as_read_replica))
+    }
+
     /// HOST:PORT of each node.
     pub(super) fn addresses(&self, port: u16) -> Vec<String> {
-        let address = |host: &String| match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
-        };
-        self.hosts.iter().map(address).collect()
+        self.hosts.iter().map(|host| address(host, port)).collect()
+    }
+
+    /// The setting `join`. A cluster forms only when all nodes that it lists are up.
+    pub(super) fn founders(&self) -> Result<String> {
+        let port = self.config()?.peer_port;
+        Ok(Vec::from_iter(self.voters().map(|host| address(host, port))).join(","))
     }
 
     pub(crate) fn is_in_s3(&self) -> bool {
         self.archive.starts_with("s3://")
     }
+}
+
+fn address(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Reads settings as the server does.

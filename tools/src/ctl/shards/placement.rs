@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 
 use crate::ctl::client::{Server, command};
+use crate::ctl::nodes::READ_REPLICA;
 
 pub(crate) struct Placement {
     /// `together`, `spreading` or `spread`.
@@ -73,7 +74,8 @@ impl Placement {
 
     /// The voters that a shard is to have. Shard 0 is on every node.
     pub(crate) fn replicas_of(&self, shard: &Shard) -> usize {
-        let staying = self.nodes.iter().filter(|node| node.duty != "leaving").count();
+        let is_voter = |node: &&Node| node.duty != "leaving" && node.duty != READ_REPLICA;
+        let staying = self.nodes.iter().filter(is_voter).count();
         if shard.number == 0 { staying } else { self.replicas.min(staying) }
     }
 

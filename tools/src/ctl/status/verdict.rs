@@ -84,13 +84,14 @@ impl Verdict {
 
 fn row(node: &NodeView) -> [String; COLUMNS.len()] {
     let role = match node {
+        NodeView { is_read_replica: true, .. } => "read replica",
         NodeView { is_voter: false, .. } => "learner",
         NodeView { led: 1.., .. } => "leader",
         _ => "follower",
     };
     let state = match node {
         NodeView { is_up: false, .. } => "DOWN",
-        _ if node.duty != "full" => &node.duty,
+        _ if node.duty != "full" && !node.is_read_replica => &node.duty,
         NodeView { is_behind: true, .. } => "BEHIND",
         _ => "ok",
     };

@@ -87,6 +87,13 @@ pub(crate) static CLUSTERS: &[Setting] = &[
         Text(|c, v| put(&mut c.join_checks_capacity, switch(v))),
     ),
     Setting::new(
+        "read-replica",
+        "yes|no",
+        "Join as a node that neither votes nor leads, until `quoring-ctl promote-node`",
+        |c| yes_no(c.joins_as_read_replica),
+        Text(|c, v| put(&mut c.joins_as_read_replica, switch(v))),
+    ),
+    Setting::new(
         "auto-init",
         "no|command:COMMAND",
         "Form a cluster once all nodes of `join` are up and empty, and the command succeeds",

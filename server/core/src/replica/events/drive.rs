@@ -9,7 +9,7 @@ use replication::ids::ShardId;
 
 use super::EventRecorder;
 use super::history::{self, HistoryUpdate};
-use super::state::{ArchiveState, ClusterState, Member};
+use super::state::{ArchiveState, ClusterState, FULL_DUTY, Member, READ_REPLICA_DUTY};
 use crate::context::Context;
 use crate::mesh::events::EventKind;
 use crate::mesh::kinds::EVENTS;
@@ -131,9 +131,10 @@ impl Replication {
                 entry.node.0 == context.node.node || self.links.is_heard(entry.node);
             self.events.unresponsive.extend((!is_responsive).then_some(entry.node));
             let duty = match entry.duty {
-                Duty::Full => "undrained",
+                Duty::Full => FULL_DUTY,
                 Duty::Drained => "drained",
                 Duty::Leaving => "leaving",
+                Duty::ReadReplica => READ_REPLICA_DUTY,
             };
             let member = Member {
                 address: entry.address.to_string(),

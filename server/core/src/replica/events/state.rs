@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::mesh::events::EventKind;
 use crate::metrics::archive::ArchiveStats;
 
+/// Values of [`Member::duty`]. Each completes the message "node 1 is".
+pub(super) const FULL_DUTY: &str = "undrained";
+pub(super) const READ_REPLICA_DUTY: &str = "a read replica";
+
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ClusterState {
@@ -77,8 +81,10 @@ impl ClusterState {
             if before.is_some_and(|it| it.is_voter) != member.is_voter {
                 add(if member.is_voter { "became a voter" } else { "became a learner" });
             }
-            if before.is_some_and(|it| it.duty != member.duty) {
-                add(&format!("is {}", member.duty));
+            match (before.map_or(FULL_DUTY, |it| &it.duty), &member.duty[..]) {
+                (old, new) if old == new => {}
+                (READ_REPLICA_DUTY, FULL_DUTY) => add("is being promoted"),
+                (_, new) => add(&format!("is {new}")),
             }
             let was_up = before.and_then(|it| it.is_up).unwrap_or(true);
             if *member.is_up.get_or_insert(was_up) != was_up {

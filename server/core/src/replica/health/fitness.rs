@@ -144,7 +144,9 @@ impl Replication {
                 .map(|it| (local_node, it)),
         );
         let lacking_peers = &self.membership.fitness.lacking_peers;
-        let has_outgrown_peer = lacking_peers.values().any(|(lack, _)| lack.is_outgrown);
+        let has_outgrown_peer = lacking_peers
+            .iter()
+            .any(|(node, (lack, _))| lack.is_outgrown && !self.roster().is_read_replica(*node));
         let can_lead = |node: &&NodeId| {
             self.is_eligible(context, **node)
                 && if **node == local_node {
@@ -221,7 +223,7 @@ impl Membership {
             let before = fitness.lacking_peers.insert(node, (lack, until_ns));
             let (before, _) = before.unwrap_or_default();
             fitness.has_news |= before.is_spent != lack.is_spent;
-            if lack.is_outgrown && !before.is_outgrown {
+            if lack.is_outgrown && !before.is_outgrown && !self.view.roster.is_read_replica(node) {
                 tracing::warn!(
                     node = node.0,
                     "refusing writes: the data fills the memory of another node. Delete keys, or \

@@ -107,6 +107,7 @@ impl Replication {
         let mut is_pending = false;
         for node in silent {
             let is_due = match self.replacement_for(context, node) {
+                _ if members.roster.is_read_replica(node) => false,
                 _ if members.learners.contains(&node) => self.is_past_dead_timeout(context, node),
                 Some(new_node) => {
                     is_pending = true;
@@ -142,7 +143,7 @@ impl Replication {
             return None;
         }
         self.successor_of(context, node).or_else(|| {
-            let newest = self.roster().nodes.last()?.node;
+            let newest = self.roster().nodes.iter().rfind(|it| it.duty != Duty::ReadReplica)?.node;
             let is_spare = self.is_past_dead_timeout(context, node)
                 && newest.0 > silence.last_node
                 && self.effective_cluster_size(context) > silence.cluster_size;
@@ -155,8 +156,8 @@ impl Replication {
             context,
             self.roster().get(node).filter(|_| context.config.healing().is_enabled)?,
         );
-        let mut newer_nodes =
-            self.roster().nodes.iter().rev().take_while(|member| member.node > node);
+        let newer_nodes = self.roster().nodes.iter().rev().take_while(|member| member.node > node);
+        let mut newer_nodes = newer_nodes.filter(|member| member.duty != Duty::ReadReplica);
         Some(
             newer_nodes
                 .find(|it| it.directory.name_tag() == tag && name_tag(context, it) == tag)?
@@ -164,9 +165,10 @@ impl Replication {
         )
     }
 
-    /// The number of members, without those that are being replaced or removed.
+    /// The number of members, without read replicas and those that are being replaced or removed.
     fn effective_cluster_size(&self, context: &Context) -> usize {
-        let staying = self.roster().nodes.iter().filter(|member| member.duty != Duty::Leaving);
+        let is_counted = |it: &&RosterEntry| matches!(it.duty, Duty::Full | Duty::Drained);
+        let staying = self.roster().nodes.iter().filter(is_counted);
         staying.filter(|member| self.successor_of(context, member.node).is_none()).count()
     }
 

@@ -1,6 +1,6 @@
-//! Decides whether this node is synced: it votes and has caught up in all its shards. Each core
-//! samples its own replicas. The coordinator core combines the results, and gossips them together
-//! with the peers that it cannot reach (`docs/adr/0076`).
+//! Decides whether this node is synced: it has caught up in all its shards, and votes unless it is
+//! a read replica. Each core samples its own replicas. The coordinator core combines the results,
+//! and gossips them together with the peers that it cannot reach (`docs/adr/0076`).
 
 use std::collections::BTreeSet;
 
@@ -92,6 +92,7 @@ impl Replication {
         }
         self.membership.health.next_sample_ns = now_ns + SYNC_SAMPLE_NS;
         let (is_spread, mut state) = (self.is_spread(), SyncState::Synced);
+        let is_read_replica = self.roster().is_read_replica(local_node);
         for (shard, replica) in self.replicas.by_shard.iter_mut().enumerate() {
             let Some(replica) = replica else { continue };
             replica.group.announce_commit_index();
@@ -100,8 +101,8 @@ impl Replication {
                 // The shard is placed on other nodes, or is still being moved to this one.
                 false if is_spread && shard != 0 => SyncState::Synced,
                 _ if !replica.lag.is_caught_up => SyncState::Behind,
-                false => SyncState::CaughtUp,
-                true => SyncState::Synced,
+                false if !is_read_replica => SyncState::CaughtUp,
+                _ => SyncState::Synced,
             });
         }
         self.membership.members_changed |= state != self.membership.health.core_state;

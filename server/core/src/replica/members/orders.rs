@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use base::config::cluster::{Cluster, NODES_MAX};
 use base::refusal::RefusalKind;
 use replication::group::roster::{
-    Duty, Roster, RosterEntry, Split, decode_address, encode_address, take,
+    Duty, Leaders, Roster, RosterEntry, Split, decode_address, encode_address, take,
 };
 use replication::group::{Members, NodeId};
 use replication::link::hello::DirectoryId;
-use replication::link::join_protocol::{self, Welcome};
+use replication::link::join_protocol::{self, JoinRequest, READ_REPLICAS_NEED_VERSION, Welcome};
 use replication::version::Version;
 
 use super::plan::{FIRST_SHARD, awaits_third_node, without_node};
@@ -28,6 +28,9 @@ use crate::replica::spread::limits::SPREAD_NODES_MAX;
 use crate::store::Store;
 
 const CHANGE_IN_PROGRESS: &str = "another change is under way";
+
+/// Follows the address in a forwarded join request.
+const AS_READ_REPLICA: u8 = 1;
 
 impl Replication {
     /// Starts a membership change, which completes asynchronously. Returns the affected node.
@@ -127,15 +130,39 @@ impl Replication {
     ) -> Result<(Members, NodeId), String> {
         let (mut target, local_node) = (members.clone(), NodeId(context.node.node));
         let node = match change {
-            MembershipChange::Add { address, directory } => {
+            MembershipChange::Add { address, directory, is_read_replica } => {
                 let mut member = members.roster.nodes.iter();
                 if let Some(member) = member.find(|member| member.directory == directory) {
                     return Ok((target, member.node));
                 }
-                self.check_join(context, members, address, directory)?;
+                self.check_join(context, members, (address, directory), is_read_replica)?;
                 let node = target.roster.add(address, directory);
                 target.learners.push(node);
+                if is_read_replica {
+                    member_mut(&mut target.roster, node)?.duty = Duty::ReadReplica;
+                }
                 node
+            }
+            MembershipChange::Promote(node) => {
+                let member = member_mut(&mut target.roster, node)?;
+                if member.duty == Duty::ReadReplica {
+                    self.check_promotion(context, members, node)?;
+                    member.duty = Duty::Full;
+                }
+                node
+            }
+            // A read replica never leads.
+            MembershipChange::Drain(node) | MembershipChange::Undrain(node)
+                if members.roster.is_read_replica(node) =>
+            {
+                node
+            }
+            // The learner may have been a read replica, and would become a voter.
+            MembershipChange::Undrain(node)
+                if members.learners.contains(&node)
+                    && members.roster.get(node).is_some_and(|it| it.duty == Duty::Leaving) =>
+            {
+                return Err(format!("node {} is being removed", node.0));
             }
             MembershipChange::Remove(node) => {
                 self.check_removal(context, members, node)?;
@@ -200,8 +227,10 @@ impl Replication {
         let mut rest = message;
         let directory = take(&mut rest).map(DirectoryId);
         if let (Some(directory), Some(address)) = (directory, decode_address(&mut rest)) {
+            let is_read_replica = rest.first() == Some(&AS_READ_REPLICA);
+            let change = MembershipChange::Add { address, directory, is_read_replica };
             // The joiner retries, and gets any error from the node that it contacted.
-            let _ = self.obey_members(context, store, MembershipChange::Add { address, directory });
+            let _ = self.obey_members(context, store, change);
         }
     }
 
@@ -221,10 +250,13 @@ impl Replication {
         &self,
         context: &Context,
         members: &Members,
-        address: SocketAddr,
-        directory: DirectoryId,
+        (address, directory): (SocketAddr, DirectoryId),
+        is_read_replica: bool,
     ) -> Result<(), String> {
         let replaced = self.check_same_name_nodes(context, directory)?;
+        if is_read_replica {
+            check_read_replica(members, &replaced)?;
+        }
         let mut others = members.roster.nodes.iter().filter(|it| !replaced.contains(&it.node));
         if let Some(member) = others.find(|member| member.address == address) {
             let node = member.node.0;
@@ -238,7 +270,24 @@ impl Replication {
         if members.roster.nodes.len() >= (max_nodes + replaced.len()).min(SPREAD_NODES_MAX) {
             return Err(format!("a cluster has {max_nodes} nodes at most"));
         }
-        match members.learners[..] {
+        if is_read_replica { Ok(()) } else { self.check_no_join(context, members) }
+    }
+
+    fn check_promotion(
+        &self,
+        context: &Context,
+        members: &Members,
+        node: NodeId,
+    ) -> Result<(), String> {
+        match self.links.is_heard(node) {
+            true => self.check_no_join(context, members),
+            false => Err(format!("node {} is down", node.0)),
+        }
+    }
+
+    /// Checks that another node may begin to become a voter.
+    fn check_no_join(&self, context: &Context, members: &Members) -> Result<(), String> {
+        match Vec::from_iter(members.joining())[..] {
             [second] if awaits_third_node(context, members) && self.is_nearly_caught_up(second) => {
                 Ok(())
             }
@@ -365,7 +414,7 @@ impl Replication {
         &mut self,
         context: &Context,
         store: &mut Store,
-        request: &join_protocol::JoinRequest,
+        request: &JoinRequest,
     ) -> join_protocol::JoinResponse {
         let shards = context.shard_count() as u16;
         // The setting may predate a split, so a smaller number is ignored.
@@ -403,12 +452,14 @@ impl Replication {
         if let Some(refusal) = self.settings.check_capacity(context, address, capacity, is_spread) {
             return refusal;
         }
-        match self.obey_members(context, store, MembershipChange::Add { address, directory }) {
+        let is_read_replica = request.capabilities.is_read_replica;
+        let change = MembershipChange::Add { address, directory, is_read_replica };
+        match self.obey_members(context, store, change) {
             Ok(NodeId(node)) => {
                 join_protocol::JoinResponse::Wait(format!("it becomes node {node}"))
             }
             Err(error) => {
-                forward_join(&mut self.links, &self.leadership, address, directory);
+                forward_join(&mut self.links, &self.leadership, request);
                 let is_new = |members: &Members| {
                     members.roster.nodes.iter().all(|member| member.directory != directory)
                 };
@@ -416,7 +467,8 @@ impl Replication {
                     members_for_change(&self.links, &self.replicas, context).filter(is_new);
                 let error = members
                     .and_then(|members| {
-                        self.check_join(context, &members, address, directory).err()
+                        self.check_join(context, &members, (address, directory), is_read_replica)
+                            .err()
                     })
                     .unwrap_or(error);
                 join_protocol::JoinResponse::Wait(format!("node {}: {error}", context.node.node))
@@ -426,18 +478,29 @@ impl Replication {
 }
 
 /// Forwards a join request to the leader.
-pub(crate) fn forward_join(
-    links: &mut Links,
-    leadership: &Leadership,
-    address: SocketAddr,
-    directory: DirectoryId,
-) {
+fn forward_join(links: &mut Links, leadership: &Leadership, request: &JoinRequest) {
     if let Serving::AsReplica(Some(leader)) = leadership.serving() {
-        let mut message = directory.0.to_vec();
-        encode_address(&address, &mut message);
+        let mut message = request.directory.0.to_vec();
+        encode_address(&request.address, &mut message);
+        message.extend(request.capabilities.is_read_replica.then_some(AS_READ_REPLICA));
         message.push(JOIN);
         links.send(leader, FIRST_SHARD, &message);
     }
+}
+
+/// Checks whether a read replica may join. `replaced` are the silent members with its name.
+fn check_read_replica(members: &Members, replaced: &[NodeId]) -> Result<(), String> {
+    Err(match replaced.iter().find(|node| members.voters.contains(node)) {
+        _ if members.roster.version < Version::READ_REPLICAS => READ_REPLICAS_NEED_VERSION.into(),
+        _ if members.roster.layout.leaders != Leaders::Together => {
+            "a read replica needs a single leader: run quoring-ctl leaders together".into()
+        }
+        Some(NodeId(node)) => format!(
+            "node {node} has this machine's name, and votes. Start without --read-replica to \
+             replace it, or run quoring-ctl remove-node {node} first"
+        ),
+        None => return Ok(()),
+    })
 }
 
 fn member_mut(roster: &mut Roster, node: NodeId) -> Result<&mut RosterEntry, String> {

@@ -39,7 +39,7 @@ impl Replication {
         &self.membership.view.roster
     }
 
-    /// Whether a node may lead: it is not drained or being removed.
+    /// Whether a node may lead: it is not drained, being removed, or a read replica.
     pub(crate) fn may_lead(&self, context: &Context, node: NodeId) -> bool {
         if node.0 == context.node.node && self.membership.is_reported_removed(context) {
             return false;

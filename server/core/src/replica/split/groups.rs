@@ -35,17 +35,19 @@ impl Replication {
             return !replica.is_executing()
                 || is_fully_decided(store, shard, replica)
                     && !store.release.lacks_marker(id)
-                    && members.learners.is_empty()
+                    && members.joining().next().is_none()
                     && (group.progress().all(|(_, matched)| matched == group.last())
                         || Fault::SplitLogUnchecked.is_injected());
         };
-        let (leader, voters) = &split.groups[usize::from(shard)];
+        let (leader, _) = &split.groups[usize::from(shard)];
         let last = Index(split.point.parents[usize::from(shard)].0);
         match goal {
             _ if !replica.transfers.is_empty() || replica.is_executing() && *leader != node => {
                 false
             }
-            _ if !voters.contains(&node) => members.is_vacant || group.last() == Index(0),
+            _ if split.is_vacant_at(shard.into(), node) => {
+                members.is_vacant || group.last() == Index(0)
+            }
             _ if Fault::SplitLogUnchecked.is_injected() => true,
             Goal::Reached(_) => {
                 (group.last(), replica.applied) == (last, last)

@@ -364,7 +364,7 @@ impl Replication {
     pub(super) fn split_nodes(&self, context: &Context) -> Vec<NodeId> {
         self.replicas
             .first_shard_members()
-            .map_or(vec![NodeId(context.node.node)], |it| it.voters.clone())
+            .map_or(vec![NodeId(context.node.node)], |it| [&it.voters[..], &it.learners].concat())
     }
 
     pub(super) fn broadcast_split_step(

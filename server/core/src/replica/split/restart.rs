@@ -133,7 +133,8 @@ impl Replication {
                 let mut groups = self.replicas.iter().map(|(_, replica)| &replica.group);
                 groups.any(|group| group.lag_of(**node) != Some(0))
             };
-            let lagging = voters.iter().find(is_lagging).map(|node| format!("node {}", node.0));
+            let lagging = voters.iter().chain(&learners).find(is_lagging);
+            let lagging = lagging.map(|node| format!("node {}", node.0));
             let lagging = lagging.unwrap_or("a node".into());
             self.membership
                 .record_split_failure(format!("{lagging} did not get all entries in time"));
@@ -165,6 +166,7 @@ impl Membership {
             let mut members = first_shard.group.members().clone();
             members.roster.layout.split = Split::None;
             members.voters.sort_unstable();
+            members.learners.sort_unstable();
             let plan = SplitPlan { shards: count, members, is_decided: false };
             accept_split_plan(context, plan, restart_check).err().unwrap_or_default()
         });
@@ -188,7 +190,8 @@ impl Membership {
         let (first_shard, split) = (replicas.first_shard_members()?, &self.split);
         let is_current = split.revision == first_shard.roster.layout.revision;
         let vote = |node| split.votes.get(node).filter(|_| is_current).map(String::as_str);
-        let votes = first_shard.voters.iter().map(|node| (*node, vote(node)));
+        let nodes = first_shard.voters.iter().chain(&first_shard.learners);
+        let votes = nodes.map(|node| (*node, vote(node)));
         votes.filter(|(_, vote)| *vote != Some("")).max_by_key(|(_, vote)| vote.is_some())
     }
 
@@ -283,7 +286,7 @@ pub(crate) fn check_split(
             "spread leaders split into a multiple of their {current_count} shards. For another \
              number, run quoring-ctl leaders together first"
         ),
-        _ if !members.learners.is_empty() => RefusalKind::Busy.because("a node is joining"),
+        _ if members.joining().next().is_some() => RefusalKind::Busy.because("a node is joining"),
         _ if roster.nodes.iter().any(|member| member.duty == Duty::Leaving) => {
             RefusalKind::Busy.because("a node is being removed")
         }

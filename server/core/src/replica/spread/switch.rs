@@ -130,6 +130,9 @@ impl Membership {
             members.roster.nodes.iter().find(|member| !is_cluster_enabled(member.node));
         Err(match unsupported {
             _ if context.shard_count() == 1 => "the cluster has only one shard".into(),
+            _ if members.roster.read_replicas().next().is_some() => {
+                "read replicas need a single leader: promote or remove them".into()
+            }
             _ if !members.learners.is_empty() => RefusalKind::Busy.because("a node is joining"),
             Some(_) if !context.config.discovery.cluster_enabled => CLUSTER_DISABLED_ERROR.into(),
             Some(member) => {
