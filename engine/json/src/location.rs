@@ -38,7 +38,7 @@ impl Location {
             Step::Index(index) => self.push_number(INDEX, index),
         }
         if let Step::Name(name) = step {
-            self.0.extend(name);
+            self.0.extend_from_slice_copy(name);
         }
     }
 

@@ -371,7 +371,7 @@ impl<'a> Pattern<'a> {
 
 fn concat(parts: [&[u8]; 3]) -> Text {
     let mut text = Text::new();
-    parts.into_iter().for_each(|part| text.extend(part));
+    parts.into_iter().for_each(|part| text.extend_from_slice_copy(part));
     text
 }
 

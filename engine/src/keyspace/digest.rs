@@ -36,8 +36,8 @@ impl Digest {
     fn of(parts: &[&[u8]]) -> Digest {
         let mut bytes = SmallVec::<u8, 256>::new();
         for part in parts {
-            bytes.extend_from_slice(&(part.len() as u64).to_le_bytes());
-            bytes.extend_from_slice(part);
+            bytes.extend_from_slice_copy(&(part.len() as u64).to_le_bytes());
+            bytes.extend_from_slice_copy(part);
         }
         Digest(xxh3_128(&bytes))
     }

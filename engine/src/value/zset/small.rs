@@ -56,8 +56,8 @@ fn encode(member: &[u8], score: f64) -> SmallVec<u8, 80> {
     };
     let mut entry = SmallVec::new();
     entry.push(len as u8);
-    entry.extend(&bytes[..len]);
-    entry.extend(member);
+    entry.extend_from_slice_copy(&bytes[..len]);
+    entry.extend_from_slice_copy(member);
     entry
 }
 
