@@ -5,6 +5,7 @@ import http.client
 import os
 import random
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -27,6 +28,8 @@ class Cluster:
     port: int
     console: str
     processes: list[int]
+    data: Path
+    ctl: str
 
     def send(self, command: str, wanted: str = "OK") -> None:
         """Repeats a command until its reply matches, since a failover may interrupt it."""
@@ -63,7 +66,8 @@ def dev(ctl: str, flags: str) -> Iterator[Cluster]:
                 assert process.stdout and (line := process.stdout.readline()), said
                 said += line
             processes = [int(it) for it in re.findall(r"process (\d+)", said)]
-            yield Cluster(port, re.findall(r"http://(\S+)/", said)[0], processes)
+            console, data = re.findall(r"http://(\S+)/", said)[0], re.findall(r"data +(\S+)", said)
+            yield Cluster(port, console, processes, Path(data[0]), ctl)
         finally:
             process.terminate()
             process.communicate()
@@ -133,7 +137,10 @@ def check_healthy(tab: Tab, cluster: Cluster) -> None:
     tab.open("commands")
     tab.sees("#hot", f"key{MARKUP}")
     tab.sees("#slow", f"SETRANGE key{MARKUP}", f"name{MARKUP}")
+    tab.sees("#hot", "has been tracking keys")
     tab.open("keys")
+    tab.sees("#scan", "pauses until HOTKEYS has stopped")
+    cluster.send("HOTKEYS STOP")
     tab.sees("#big tr:nth-child(2)", f"key{MARKUP}", "MiB")
     tab.sees("#big", "shop:cart")
     tab.sees("#groups tr:nth-child(2)", "billing", re.compile(r"7\s*$"))
@@ -156,15 +163,77 @@ def check_rights(tab: Tab, cluster: Cluster) -> None:
     cluster.send(f"ACL SETUSER shop on >a&b=c ~shop:* {rights} +scan +type +memory +select")
     tab.log_in("shop", "wrong")
     tab.sees("[role=alert]", "Wrong user name or password")
+    expect(tab.page.locator("[name=user]")).to_have_value("shop")
     tab.log_in("shop", "a&b=c")
     tab.open("commands")
-    tab.sees("#slow", "NOPERM")
+    tab.sees("#slow", "needs +slowlog|get")
     tab.open("keys")
-    tab.sees("main", "shop:cart", "may not inspect 2")
+    tab.sees("#scan", "was not scanned", "%R~*")
+    tab.sees("#big", "Unknown, since the scan is incomplete")
     assert "orders" not in tab.page.content()
+    cluster.send("ACL SETUSER shop -scan -nodes|events -nodes|settings")
+    tab.sees("#scan", "needs +scan")
+    tab.open("nodes")
+    tab.sees("main", "Unknown. This user needs +nodes|settings")
+    tab.open("events")
+    tab.sees("main", "needs +nodes|events")
+    cluster.send("ACL SETUSER shop resetpass >new\nCLIENT KILL USER shop", r"OK\n\d")
+    tab.sees("body", "no longer accepts your login")
+    tab.page.fill("[name=user]", "shop")
+    tab.page.fill("[name=password]", "new")
+    tab.page.click("button")
+    tab.sees("h1", "Events")
     cluster.send("ACL DELUSER shop", "^[01]")
     tab.sees("body", "Log in as")
     tab.page.close()
+
+
+def check_activity(tab: Tab, cluster: Cluster) -> None:
+    """The important row is first, names are as written, and a finished scan does not go stale."""
+    tab.open("commands")
+    tab.sees("#hot", "That run has ended")
+    spin = "EVAL 'local i = 0 while i < 200000 do i = i + 1 end' 0\n"
+    cluster.send(f"CONFIG SET slowlog-log-slower-than 0\n{spin * 25}PING", "PONG")
+    tab.sees("#slow", "rank lower")
+    tab.open("keys")
+    unknown = "XADD gaps 1 a b\nXADD gaps 2 a b\nXADD gaps 3 a b\nXDEL gaps 2\n"
+    unknown += "".join(f"XGROUP CREATE gaps g{number} 1\n" for number in range(25))
+    names = ["उपयोगकर्ता:कुंजी", "cafe\u0301 ❤️", "two  spaces", "ж" * 200 + ":1", "ж" * 200 + ":2"]
+    writes = "".join(f'SETRANGE "{name}" 100000 x\n' for name in names)
+    cluster.send(f"CONFIG SET slowlog-log-slower-than -1\n{unknown}{writes}PING", "PONG")
+    tab.sees("#groups", "rank lower")
+    tab.sees("#groups tr:nth-child(2)", "billing")
+    tab.sees("#big", "ж…ж", "ж:1", "ж:2")
+    assert all(name in tab.page.inner_text("#big") for name in names[:3])
+    cluster.send("FLUSHALL")
+    tab.sees("#big", "No keys found")
+
+
+def check_backups(tab: Tab, cluster: Cluster) -> None:
+    rehearse = [cluster.ctl, "archive", "rehearse", "--at", f"127.0.0.1:{cluster.port}"]
+    subprocess.run(rehearse, check=True, capture_output=True)
+    tab.open("backups")
+    tab.sees("#bases", "rehearsal passed")
+    words = shlex.split(tab.page.inner_text("#bases code"))
+    subprocess.run([cluster.ctl, *words[1:]], check=True, capture_output=True)
+    archive, aside = cluster.data / "archive", cluster.data / "aside"
+    archive.rename(aside)
+    archive.write_text("")
+    tab.sees("#ranges", "FAILS")
+    archive.unlink()
+    aside.rename(archive)
+    expect(tab.page.locator("#ranges .banner")).to_have_count(0)
+
+
+def check_screens(tab: Tab) -> None:
+    """No card has content beyond its edge."""
+    cut = "cards => cards.filter(it => it.scrollWidth > it.clientWidth).map(it => it.innerText)"
+    for width in (390, 1280):
+        tab.page.set_viewport_size({"width": width, "height": 820})
+        for name in ("nodes", "events", "keys", "overview"):
+            tab.open(name)
+            assert not tab.page.locator(".card").evaluate_all(cut), (width, name)
+        expect(tab.page.locator(".finding", has_text="is down")).to_be_in_viewport()
 
 
 def check_origins(tab: Tab, cluster: Cluster) -> None:
@@ -199,9 +268,16 @@ def check_outage(tab: Tab, cluster: Cluster) -> None:
     tab.sees("#tolerance", "No node")
     tab.sees("main", "Node 1 is down", "node 1 is unreachable")
     assert "remove-node" not in tab.page.content()
+    tab.open("backups")
+    tab.sees("#bases", "rehearsal passed")
+    check_screens(tab)
     tab.tour("degraded")
+    button = tab.page.locator(".finding", has_text="Node 1 is down").locator("button")
+    button.focus()
     cluster.kill(2)
     tab.sees("#health", "Unavailable")
+    expect(button).to_be_focused()
+    tab.sees("#served", "–")
     tab.page.context.clear_cookies()
     tab.sees("body", "Log in as")
     tab.log_in()
@@ -212,6 +288,10 @@ def check_outage(tab: Tab, cluster: Cluster) -> None:
     tab.tour("outage")
     cluster.kill(3)
     tab.sees("#health", "Unreachable")
+    tab.open("commands")
+    tab.sees("#slow", "Node 3 is missing here")
+    tab.open("events")
+    tab.sees("main", "No node answers")
     tab.tour("unreachable")
 
 
@@ -240,10 +320,19 @@ def main() -> None:
             tab = Tab(browser, cluster, options.screenshots)
             check_healthy(tab, cluster)
             check_rights(Tab(browser, cluster), cluster)
+            check_activity(tab, cluster)
+            check_backups(tab, cluster)
             check_origins(tab, cluster)
             check_outage(tab, cluster)
         expect(tab.page.locator("#stale")).to_be_visible()
+        expect(tab.page).to_have_title(re.compile("Out of date"))
         tab.page.close()
+        with dev(options.ctl, "") as cluster:
+            cluster.kill(1)
+            tab = Tab(browser, cluster)
+            tab.log_in()
+            tab.sees("main", "Node 1 is down")
+            tab.page.close()
         flags = "--shards 256 -- --archive= --cluster-enabled yes --election-timeout-ms 1500"
         with dev(options.ctl, flags) as cluster:
             check_spread(Tab(browser, cluster, options.screenshots), cluster)

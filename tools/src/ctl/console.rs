@@ -5,9 +5,11 @@
 //! - `site`: routes, logins and the defences against other web pages. `pages`: templates.
 //! - `nodes`: one login's connections. `snapshot`: the cluster at one moment.
 //! - `health`: findings and remedies. `plots`: time series. `activity`: slow commands and keys.
+//! - `names`: the bytes of clients as text.
 
 pub(super) mod activity;
 pub(super) mod health;
+pub(super) mod names;
 pub(super) mod nodes;
 mod pages;
 pub(super) mod plots;
@@ -57,8 +59,8 @@ pub struct Options {
 }
 
 impl Options {
-    pub(super) fn local(listen: SocketAddr) -> Options {
-        Options { listen, allow_host: Vec::new(), addresses: Addresses::default() }
+    pub(super) fn local(listen: SocketAddr, addresses: Addresses) -> Options {
+        Options { listen, allow_host: Vec::new(), addresses }
     }
 }
 

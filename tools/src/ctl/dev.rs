@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::client::{Server, command};
 use super::console::{self, Console};
+use super::members::Addresses;
 use crate::ctl::wait::wait_until;
 
 const POLL_PERIOD: Duration = Duration::from_millis(100);
@@ -73,7 +74,10 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
         std::net::TcpListener::bind(("127.0.0.1", port))
             .with_context(|| format!("cannot use port {port}; choose another --port"))?;
     }
-    let mut console = Console::bind(&console::Options::local(options.listen), local(options.port))?;
+    let node_at = (1..).zip(options.port..options.port + options.nodes);
+    let node_at = node_at.map(|(node, port)| (node, local(port).address())).collect();
+    let console_options = console::Options::local(options.listen, Addresses { node_at });
+    let mut console = Console::bind(&console_options, local(options.port))?;
     let mut cluster = Cluster(Vec::new());
     for number in 1..=options.nodes {
         cluster.0.push(Node::start(options, &directory, &token, number)?);

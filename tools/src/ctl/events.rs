@@ -33,9 +33,9 @@ pub struct Options {
 #[derive(serde::Serialize)]
 pub(super) struct Event {
     number: u64,
-    unix_ms: i64,
+    pub unix_ms: i64,
     kind: String,
-    message: String,
+    pub message: String,
 }
 
 pub fn print(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {

@@ -16,7 +16,7 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Addresses {
     /// Where to reach a node, if not at the address that it advertises; may be repeated
     #[arg(long, value_name = "NODE=HOST:PORT", value_parser = parse_override)]
-    node_at: Vec<(u64, String)>,
+    pub(super) node_at: Vec<(u64, String)>,
 }
 
 impl Addresses {

@@ -154,7 +154,7 @@ pub(crate) fn info_text(
             }
             "tls" => info_tls(context),
             "archive" => match &totals.archive {
-                Some(stats) => stats.info(context.now.unix_ms),
+                Some(stats) => stats.info(context.now.unix_ms) + &info_archive_location(context),
                 None => "# Archive\r\narchive_enabled:0\r\n".into(),
             },
             "standby" => totals.standby.clone().unwrap_or_default().info(context.now.unix_ms),
@@ -226,6 +226,13 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
             Some(why) => format!("quoring_ready:0\r\nquoring_waits_for:{why}\r\n"),
         },
     )
+}
+
+/// Empty for a URL that may have credentials.
+fn info_archive_location(context: &Context) -> String {
+    let is_hidden = |it: char| it == '@' || it.is_control();
+    let location = Some(&context.config.archive.location[..]).filter(|it| !it.contains(is_hidden));
+    format!("archive_location:{}\r\n", location.unwrap_or_default())
 }
 
 /// The time that the tracking itself takes is not measured.

@@ -7,23 +7,29 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use serde::Serialize;
 
-use super::nodes::{Nodes, Peer, subfield};
+use super::names::printable;
+use super::nodes::{Nodes, Peer, explain, subfield};
 use super::plots::STAGES;
 use crate::ctl::access::{SCAN_PROBE, require_visible};
+use crate::ctl::archive::time;
 use crate::ctl::client::{UNEXPECTED, Value, encode, is_transient};
 
 const ROWS_MAX: usize = 20;
 const STREAMS_MAX: usize = 200;
-const SHOWN_BYTES_MAX: usize = 200;
 /// The work of one page refresh: at most 20 batches of 250 keys.
 const SCAN_BATCHES_MAX: usize = 20;
 const SCAN_COUNT: &str = "250";
 const SCAN_TIME_MAX: Duration = Duration::from_millis(300);
+/// A finished scan begins again after this time, or after ten times its own duration.
+const RESCAN_MS_MIN: i64 = 10_000;
+const SCAN_RIGHTS: &str = "+scan +type +memory|usage +select";
 
 /// Rows from several nodes, and the errors of the others.
 #[derive(Serialize)]
 pub(super) struct Table<T> {
     rows: Vec<T>,
+    /// The number of further rows, which rank lower.
+    omitted: usize,
     errors: BTreeSet<String>,
 }
 
@@ -45,9 +51,20 @@ pub(super) struct HotKey {
     bytes: Option<i64>,
 }
 
-#[derive(Serialize, PartialEq)]
+/// A leader's latest run of HOTKEYS.
+#[derive(Serialize)]
+pub(super) struct HotRun {
+    node: u64,
+    is_active: bool,
+    began_s: Option<i64>,
+    duration_s: Option<i64>,
+}
+
+#[derive(Serialize)]
 struct BigKey {
     db: u16,
+    #[serde(skip)]
+    name: Vec<u8>,
     key: String,
     kind: String,
     bytes: i64,
@@ -70,6 +87,10 @@ pub(super) struct Scan {
     leaders: Vec<(u64, u64)>,
     /// Node, database and cursor.
     remaining: Vec<(u64, u16, String)>,
+    began_ms: i64,
+    ended_ms: Option<i64>,
+    /// HOTKEYS is running, and would count the scan's commands.
+    is_paused: bool,
     scanned: usize,
     /// Keys that the user may not inspect.
     denied: usize,
@@ -100,13 +121,16 @@ pub(super) fn percentiles(nodes: &Nodes) -> Vec<Percentiles> {
     rows.collect()
 }
 
-pub(super) fn slow_commands(nodes: &mut Nodes) -> Table<SlowCommand> {
-    let all = nodes.infos().map(|(node, _)| node).collect();
+/// The newest ones, or else the slowest of any age.
+pub(super) fn slow_commands(nodes: &mut Nodes, are_newest: bool) -> Table<SlowCommand> {
+    let all = nodes.peers.keys().copied().collect();
     let fetch = |node| {
-        let entries = nodes.query(node, &["SLOWLOG", "GET", "128"])?.items()?;
+        let entries = nodes.query_known(node, &["SLOWLOG", "GET", "128"])?.items()?;
         entries.into_iter().map(|entry| slow_command(node, entry)).collect()
     };
-    Table::collect(all, fetch, |row: &SlowCommand| row.duration_us)
+    // The sort is stable, and each node lists its newest entry first.
+    let weight = |row: &SlowCommand| if are_newest { row.unix_s } else { row.duration_us };
+    Table::collect(all, "+slowlog|get", fetch, weight)
 }
 
 pub(crate) fn slow_command(node: u64, entry: Value) -> Result<SlowCommand> {
@@ -125,28 +149,37 @@ pub(crate) fn slow_command(node: u64, entry: Value) -> Result<SlowCommand> {
     })
 }
 
-pub(super) fn hot_keys(nodes: &mut Nodes) -> Table<HotKey> {
-    let leaders = nodes.leaders().map(|(node, _)| node).collect();
+pub(super) fn hot_keys(nodes: &mut Nodes, leaders: Vec<u64>) -> (Vec<HotRun>, Table<HotKey>) {
+    let mut runs = Vec::new();
     let fetch = |node| {
-        let report = nodes.query(node, &["HOTKEYS", "GET"])?.items().unwrap_or_default().pop();
+        let report =
+            nodes.query_known(node, &["HOTKEYS", "GET"])?.items().unwrap_or_default().pop();
         let mut report = parse_map(report);
+        let [is_active, began_ms, duration_ms] =
+            ["tracking-active", "collection-start-time-unix-ms", "collection-duration-ms"]
+                .map(|it| take_number(&mut report, it));
+        let [began_s, duration_s] = [began_ms, duration_ms].map(|ms| Some(ms? / 1000));
+        runs.extend(is_active.map(|it| HotRun { node, is_active: it == 1, began_s, duration_s }));
         let [mut cpu, mut net] =
-            ["by-cpu-time-us", "by-net-bytes"].map(|it| parse_map(report.remove(it)));
-        let keys: BTreeSet<String> = cpu.keys().chain(net.keys()).cloned().collect();
-        let row = |key: String| HotKey {
+            ["by-cpu-time-us", "by-net-bytes"].map(|it| parse_map(report.remove(it.as_bytes())));
+        let keys: BTreeSet<Vec<u8>> = cpu.keys().chain(net.keys()).cloned().collect();
+        let row = |key: Vec<u8>| HotKey {
             node,
             cpu_us: take_number(&mut cpu, &key),
             bytes: take_number(&mut net, &key),
-            key,
+            key: printable(&key),
         };
         Ok(keys.into_iter().map(row).collect())
     };
-    Table::collect(leaders, fetch, |row| (row.cpu_us, row.bytes))
+    let keys = Table::collect(leaders, "+hotkeys|get", fetch, |row| (row.cpu_us, row.bytes));
+    (runs, keys)
 }
 
 impl<T> Table<T> {
+    /// `rights` are those that `fetch` needs.
     fn collect<S, K: Ord>(
         sources: Vec<S>,
+        rights: &str,
         fetch: impl FnMut(S) -> Result<Vec<T>>,
         weight: impl Fn(&T) -> K,
     ) -> Table<T> {
@@ -154,12 +187,13 @@ impl<T> Table<T> {
         for result in sources.into_iter().map(fetch) {
             match result {
                 Ok(more) => rows.extend(more),
-                Err(error) => _ = errors.insert(format!("{error:#}")),
+                Err(error) => _ = errors.insert(explain(&error, rights)),
             }
         }
         rows.sort_by_key(|row| Reverse(weight(row)));
+        let omitted = rows.len().saturating_sub(ROWS_MAX);
         rows.truncate(ROWS_MAX);
-        Table { rows, errors }
+        Table { rows, omitted, errors }
     }
 }
 
@@ -167,23 +201,36 @@ impl Scan {
     pub(super) fn advance(&mut self, nodes: &mut Nodes) {
         let leaders =
             nodes.leaders().map(|(node, it)| (node, it.number("quoring_shards_led").unwrap_or(0)));
-        let leaders: Vec<_> = leaders.collect();
-        if leaders != self.leaders || self.scanned == 0 && self.remaining.is_empty() {
-            *self = Scan { leaders, ..Scan::default() };
+        let (leaders, now_ms) = (Vec::from_iter(leaders), time::now_ms());
+        let is_paused =
+            nodes.leaders().any(|it| it.1.number("hotkeys-tracking-active").ok() == Some(1));
+        let is_old = self.ended_ms.is_some_and(|ended_ms| {
+            now_ms - ended_ms > RESCAN_MS_MIN.max(10 * (ended_ms - self.began_ms))
+        });
+        if leaders != self.leaders || is_old && !is_paused {
+            *self = Scan { leaders, began_ms: now_ms, ..Scan::default() };
             for (node, info) in nodes.leaders() {
                 self.remaining.extend(info.databases().map(|db| (node, db, "0".into())));
             }
         }
+        self.is_paused = is_paused;
         let began = Instant::now();
-        for _ in (0..SCAN_BATCHES_MAX).take_while(|_| began.elapsed() < SCAN_TIME_MAX) {
-            let Some((node, db, cursor)) = self.remaining.pop() else { return };
+        for _ in (0..SCAN_BATCHES_MAX).take_while(|_| began.elapsed() < SCAN_TIME_MAX && !is_paused)
+        {
+            let Some((node, db, cursor)) = self.remaining.pop() else { break };
             match nodes.peer(node).and_then(|peer| self.scan_batch(peer, node, db, &cursor)) {
                 Ok(next) => self.remaining.extend((next != "0").then_some((node, db, next))),
                 Err(error) if is_transient(&error) => {
                     return self.remaining.push((node, db, cursor));
                 }
-                Err(error) => self.error = Some(format!("Node {node}, database {db}: {error:#}")),
+                Err(error) => {
+                    let cause = explain(&error, SCAN_RIGHTS);
+                    self.error = Some(format!("Database {db} was not scanned. {cause}"));
+                }
             }
+        }
+        if self.remaining.is_empty() {
+            self.ended_ms.get_or_insert(now_ms);
         }
     }
 
@@ -201,7 +248,7 @@ impl Scan {
                     reply.items().unwrap_or_default()
                 };
                 for mut group in groups.into_iter().map(Some).map(parse_map) {
-                    let name = printable(&group.remove("name").context(UNEXPECTED)?.bytes()?);
+                    let name = printable(&group.remove(&b"name"[..]).context(UNEXPECTED)?.bytes()?);
                     let [consumers, pending, lag] =
                         ["consumers", "pending", "lag"].map(|it| take_number(&mut group, it));
                     rows.push(Group { db, stream: printable(key), name, consumers, pending, lag });
@@ -209,9 +256,10 @@ impl Scan {
             }
             Ok(rows)
         };
-        Table::collect(self.streams.iter().collect(), fetch, |row| {
-            (row.lag.unwrap_or(i64::MAX), row.pending)
-        })
+        // An unknown lag ranks below any known one, except 0.
+        let weight = |row: &Group| (row.lag.unwrap_or(0), row.lag.is_none(), row.pending);
+        let sources = self.streams.iter().filter(|_| !self.is_paused).collect();
+        Table::collect(sources, "+xinfo|groups", fetch, weight)
     }
 
     /// Returns the next cursor.
@@ -231,7 +279,7 @@ impl Scan {
             let (Ok(bytes), Ok(kind)) = (size.number(), kind.text()) else { continue };
             let extension = engine::types::TYPES.iter().find(|it| it.name == kind);
             let kind = extension.map_or(kind, |it| it.label().into());
-            let row = BigKey { db, key: printable(&key), kind, bytes };
+            let row = BigKey { db, name: key.clone(), key: printable(&key), kind, bytes };
             if row.kind == "stream" {
                 self.has_more_streams =
                     self.streams.values().map(BTreeSet::len).sum::<usize>() >= STREAMS_MAX;
@@ -241,7 +289,7 @@ impl Scan {
                     .extend((!self.has_more_streams).then_some(key));
             }
             // SCAN may repeat a key.
-            if !self.biggest.contains(&row) {
+            if !self.biggest.iter().any(|it| it.db == db && it.name == row.name) {
                 self.biggest.insert(self.biggest.partition_point(|it| it.bytes >= bytes), row);
                 self.biggest.truncate(ROWS_MAX);
             }
@@ -282,27 +330,14 @@ fn is_denied(reply: &Value) -> bool {
 }
 
 /// Reads an array of alternating names and values.
-pub(crate) fn parse_map(reply: Option<Value>) -> BTreeMap<String, Value> {
+pub(crate) fn parse_map(reply: Option<Value>) -> BTreeMap<Vec<u8>, Value> {
     let mut items = reply.and_then(|it| it.items().ok()).unwrap_or_default().into_iter();
-    std::iter::from_fn(|| Some((printable(&items.next()?.bytes().ok()?), items.next()?))).collect()
+    std::iter::from_fn(|| Some((items.next()?.bytes().ok()?, items.next()?))).collect()
 }
 
-pub(crate) fn take_number(map: &mut BTreeMap<String, Value>, name: &str) -> Option<i64> {
-    map.remove(name)?.number().ok()
-}
-
-/// Shortens a client's bytes, and makes invisible characters visible. Templates escape HTML.
-pub(crate) fn printable(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes[..bytes.len().min(SHOWN_BYTES_MAX)].utf8_chunks() {
-        for character in chunk.valid().chars() {
-            if character.is_ascii_graphic() {
-                text.push(character)
-            } else {
-                text.extend(character.escape_debug())
-            }
-        }
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text + if bytes.len() > SHOWN_BYTES_MAX { "…" } else { "" }
+pub(crate) fn take_number(
+    map: &mut BTreeMap<Vec<u8>, Value>,
+    name: impl AsRef<[u8]>,
+) -> Option<i64> {
+    map.remove(name.as_ref())?.number().ok()
 }

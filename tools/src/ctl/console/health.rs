@@ -52,7 +52,16 @@ struct Archive {
     is_current: bool,
     base_count: u64,
     last_base_s: Option<u64>,
-    rehearsed_s: Option<u64>,
+    rehearsal: Option<Rehearsal>,
+    /// Why the archive does not grow.
+    problem: Option<String>,
+    location: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Rehearsal {
+    ended_s: u64,
+    has_passed: bool,
 }
 
 #[derive(Serialize)]
@@ -72,7 +81,9 @@ impl Health {
         let source = at(&snapshot.at);
         let leaderless = snapshot.shards.iter().filter(|shard| shard.leader.is_none()).count();
         if snapshot.shards.is_empty() {
-            let detail = "The nodes are down or starting, or the console cannot reach them.";
+            let detail = snapshot.shards_error.as_deref();
+            let detail = detail
+                .unwrap_or("The nodes are down or starting, or the console cannot reach them.");
             health.add(Bad, "No node reports the cluster's state", detail, "status", &source);
         } else if leaderless > 0 {
             health.explain_outage(snapshot, leaderless, &source);
@@ -91,12 +102,13 @@ impl Health {
                 _ => {}
             }
         }
-        health.check_database(nodes, has_leaders, &source);
+        health.check_database(snapshot, nodes, has_leaders, &source);
         health.check_procedures(nodes, &source);
         health.findings.sort_by_key(|finding| finding.level);
         health.has_failure |= health.findings.iter().any(|finding| finding.level == Bad)
             || snapshot.differences.iter().any(|(kind, _)| kind == "unmet");
         (health.level, health.title) = match health.findings.first().map(|it| it.level) {
+            _ if snapshot.shards_error.is_some() => (Bad, "Unknown"),
             _ if snapshot.shards.is_empty() => (Bad, "Unreachable"),
             _ if leaderless == snapshot.shards.len() => (Bad, "Unavailable"),
             _ if leaderless > 0 => (Bad, "Partly unavailable"),
@@ -169,6 +181,7 @@ impl Health {
             _ => format!("{address}: {}.", error.trim_end_matches('.')),
         };
         match (node.is_up, error.is_empty()) {
+            _ if node.is_starting => add(Warn, "is starting", &cause, "status", node_flags),
             (false, false) if error.contains("WRONGPASS") => {
                 let detail = format!("{cause} Give it the current bundle or configuration.");
                 add(Warn, "is down", &detail, "nodes", source);
@@ -266,7 +279,7 @@ impl Health {
         }
     }
 
-    fn check_database(&mut self, nodes: &Nodes, has_leaders: bool, at: &str) {
+    fn check_database(&mut self, snapshot: &Snapshot, nodes: &Nodes, has_leaders: bool, at: &str) {
         let Some(info) = nodes.source_info() else { return };
         self.standby = health::standby_state(info).map(|it| it.detail);
         if let Some(work) = info.unfinished_work() {
@@ -304,6 +317,7 @@ impl Health {
         let ranges: Vec<_> = restorable.rsplit(' ').filter_map(range).collect();
         // A follower reads the catalogue only now and then.
         let is_current = health::archive_problem(info).is_none() && has_leaders;
+        let rehearsal = last_rehearsal(snapshot, nodes);
         self.archive = Some(Archive {
             range: ranges.first().copied(),
             ranges,
@@ -311,13 +325,13 @@ impl Health {
             is_current,
             base_count: info.number("archive_bases").unwrap_or(0),
             last_base_s: info.number("archive_last_base_time").ok(),
-            rehearsed_s: nodes
-                .infos()
-                .filter_map(|it| it.1.number("archive_rehearsal_time").ok())
-                .max(),
+            rehearsal,
+            problem: health::archive_problem(info).map(|it| it.detail),
+            location: info.text("archive_location").ok().filter(|it| !it.is_empty()).map(quote),
         });
-        if is_current && self.archive.as_ref().is_some_and(|it| it.rehearsed_s.is_none()) {
-            let detail = "No running node has tested that the archive restores its data.";
+        let is_history_hidden = snapshot.is_cluster && snapshot.events_error.is_some();
+        if is_current && !is_history_hidden && rehearsal.is_none_or(|it| !it.has_passed) {
+            let detail = "No recent rehearsal has shown that the archive restores its data.";
             self.add(Note, "The backup is untested", detail, "archive rehearse", at);
         }
     }
@@ -339,6 +353,20 @@ impl Health {
             );
         }
     }
+}
+
+/// A node forgets its rehearsals at a restart, but the cluster's events remain.
+fn last_rehearsal(snapshot: &Snapshot, nodes: &Nodes) -> Option<Rehearsal> {
+    let remembered = nodes.infos().filter_map(|(_, info)| {
+        let has_passed = info.text("archive_rehearsal_status").ok()? == "ok";
+        Some(Rehearsal { ended_s: info.number("archive_rehearsal_time").ok()?, has_passed })
+    });
+    let events = snapshot.events.iter().take_while(|it| !it.message.starts_with("archive changed"));
+    let recorded = events.filter_map(|event| {
+        let has_passed = event.message.strip_suffix(" a restore rehearsal")?.ends_with("passed");
+        Some(Rehearsal { ended_s: event.unix_ms as u64 / 1000, has_passed })
+    });
+    remembered.chain(recorded).max()
 }
 
 /// Explains the leader's `quoring_version_raise`.
@@ -368,9 +396,9 @@ fn tolerance(Snapshot { shards, nodes, zones, .. }: &Snapshot) -> (Option<usize>
 
 /// Quotes a word for a shell, into which operators paste the suggested commands.
 fn quote(word: &str) -> String {
-    match word.chars().all(|sign| sign.is_ascii_alphanumeric() || ".:-_".contains(sign)) {
+    match word.chars().all(|sign| sign.is_ascii_alphanumeric() || ".:-_/".contains(sign)) {
         true => word.into(),
-        false => format!("'{}'", word.replace('\'', "")),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) struct Peer {
     pub info: Option<Info>,
     /// Why there is no `info`.
     pub error: String,
+    /// The node runs, and `error` says what it is doing.
+    pub is_starting: bool,
 }
 
 impl Nodes {
@@ -63,7 +65,14 @@ impl Nodes {
 
     /// Returns false if the login is no longer valid.
     pub(crate) fn refresh(&mut self, addresses: &Addresses) -> bool {
+        let denied_count = |it: &Nodes| it.peers.values().filter(|it| is_denied(&it.error)).count();
+        let denied_before = denied_count(self);
         self.poll(|_| true);
+        // An open connection would outlive a change of the password.
+        if denied_count(self) > denied_before {
+            self.peers.values_mut().for_each(Peer::disconnect);
+            self.poll(|peer| peer.info.is_some());
+        }
         let mut ranked: Vec<_> =
             self.infos().map(|(node, info)| (rank(node, info), node)).collect();
         ranked.sort_unstable();
@@ -104,6 +113,14 @@ impl Nodes {
 
     pub(crate) fn query(&mut self, node: u64, args: &[impl AsRef<[u8]>]) -> Result<Value> {
         self.peer(node)?.query(args)
+    }
+
+    /// As [`Nodes::query`], but a node that has just failed to answer is not asked again.
+    pub(crate) fn query_known(&mut self, node: u64, args: &[&str]) -> Result<Value> {
+        match self.peer(node)? {
+            Peer { info: None, error, .. } => bail!("Node {node} is missing here: {error}"),
+            peer => peer.query(args),
+        }
     }
 
     pub(crate) fn peer(&mut self, node: u64) -> Result<&mut Peer> {
@@ -179,9 +196,11 @@ impl Peer {
     }
 
     fn fetch_info(&mut self) -> Result<Info> {
-        let info = Info::parse(&self.query(&["INFO", "default", "stages"])?.text()?);
+        self.is_starting = false;
+        let info = Info::parse(&self.query(&["INFO", "default", "stages", "hotkeys"])?.text()?);
         if let (Err(_), Ok(why)) = (info.text("uptime_in_seconds"), info.text("quoring_waits_for"))
         {
+            self.is_starting = true;
             bail!("{why}");
         }
         Ok(info)
@@ -201,4 +220,13 @@ fn rank(node: u64, info: &Info) -> (bool, bool, usize) {
 
 pub(crate) fn is_denied(error: &str) -> bool {
     ["WRONGPASS", "NOPERM", "NOAUTH"].iter().any(|code| error.starts_with(code))
+}
+
+/// An error as a sentence for a page. `rights` are those that the failed commands need.
+pub(crate) fn explain(error: &anyhow::Error, rights: &str) -> String {
+    let text = error.root_cause().to_string();
+    match text.starts_with("NOPERM") {
+        true => format!("This user needs {rights}, and access to what they read."),
+        false => format!("{}.", text.trim_start_matches("ERR ").trim_end_matches('.')),
+    }
 }

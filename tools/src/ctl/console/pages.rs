@@ -84,8 +84,10 @@ impl Pages {
         Ok(Pages(templates))
     }
 
-    pub(super) fn login(&self, error: &str) -> Result<String> {
-        Ok(self.0.get_template("login.html")?.render(Serde(json!({ "error": error })))?)
+    /// `page` is shown after the login.
+    pub(super) fn login(&self, error: &str, user: &str, page: &str) -> Result<String> {
+        let data = json!({ "error": error, "user": user, "page": page });
+        Ok(self.0.get_template("login.html")?.render(Serde(data))?)
     }
 
     pub(crate) fn render(&self, page: &str, query: &str, session: &mut Session) -> Result<String> {
@@ -111,14 +113,15 @@ impl Pages {
         match page {
             "metrics" => data["percentiles"] = json!(percentiles(nodes)),
             "overview" | "events" => {
-                let reply = nodes.query_source(&["NODES", "EVENTS"]).ok();
-                data["events"] =
-                    json!(reply.map(|it| events::parse(&it).rev().collect::<Vec<_>>()));
+                data["events"] = json!(cluster.events);
+                data["events_error"] = json!(cluster.events_error);
                 data["kinds"] = json!(events::KINDS);
             }
             "top" => data["load"] = json!(sampler.sample(nodes, TOP_ROWS)),
             "commands" => {
-                (data["slow"], data["hot"]) = (json!(slow_commands(nodes)), json!(hot_keys(nodes)))
+                let (runs, keys) = hot_keys(nodes, cluster.leaders.into_iter().collect());
+                (data["runs"], data["hot"]) = (json!(runs), json!(keys));
+                data["slow"] = json!(slow_commands(nodes, query != "slowest"));
             }
             "keys" => {
                 if query == "rescan" {

@@ -103,8 +103,8 @@ impl Site {
         let token = session_token(request).unwrap_or_default();
         match (request.method.as_str(), request.uri.path().trim_start_matches('/')) {
             ("POST", "login") => self.log_in(request, body),
-            ("POST", "logout") => self.log_out(token),
-            ("GET", "login") => Ok(response(200, "text/html").body(self.pages.login("")?)?),
+            ("POST", "logout") => self.log_out(request, "/login"),
+            ("GET", "login") => self.show_login(request.uri.query().unwrap_or_default().as_bytes()),
             ("GET", "") => self.show(PAGES[0], token, request),
             ("GET", page) if PAGES.contains(&page) => self.show(page, token, request),
             ("GET", path) => match ASSETS.iter().find(|(name, ..)| *name == path) {
@@ -120,10 +120,13 @@ impl Site {
             login.used = Instant::now();
             Arc::clone(&login.session)
         });
-        let Some(session) = session else { return self.log_out(token) };
+        let end = |why: &str| self.log_out(request, &format!("/login?page={page}&why={why}"));
+        let Some(session) = session else {
+            return end(if token.is_empty() { "" } else { "ended" });
+        };
         let mut session = lock(&session);
         if !session.nodes.refresh(&self.addresses) {
-            return self.log_out(token);
+            return end("refused");
         }
         if let members @ [_, _, ..] = &session.nodes.addresses()[..] {
             *lock(&self.fallbacks) = members.to_vec();
@@ -133,9 +136,20 @@ impl Site {
         Ok(response(200, "text/html").body(html)?)
     }
 
+    fn show_login(&self, query: &[u8]) -> Result<Response<String>> {
+        let notice = match form_field(query, "why").as_deref() {
+            Some("ended") => "Your session has timed out, or the console has restarted.",
+            Some("refused") => {
+                "The cluster no longer accepts your login. Your user, password or rights have \
+                 changed, or your token has expired."
+            }
+            _ => "",
+        };
+        Ok(response(200, "text/html").body(self.pages.login(notice, "", wanted_page(query))?)?)
+    }
+
     fn log_in(&self, request: &Parts, body: &[u8]) -> Result<Response<String>> {
-        let field =
-            |name| form_urlencoded::parse(body).find(|it| it.0 == name).map(|it| it.1.into_owned());
+        let (field, page) = (|name| form_field(body, name), wanted_page(body));
         // A user is always named, so that nobody inherits the console's client certificate.
         let user = field("user").filter(|name| !name.is_empty()).or(Some("default".into()));
         let seed = Server { user, password: field("password"), ..self.seed.clone() };
@@ -143,7 +157,8 @@ impl Site {
         let session = match Session::open(seed, &fallbacks) {
             Ok(session) => Arc::new(Mutex::new(session)),
             Err(why) => {
-                return Ok(response(403, "text/html").body(self.pages.login(&format!("{why:#}"))?)?);
+                let (why, user) = (format!("{why:#}"), field("user").unwrap_or_default());
+                return Ok(response(403, "text/html").body(self.pages.login(&why, &user, page)?)?);
             }
         };
         let token = random_token()?;
@@ -157,13 +172,24 @@ impl Site {
         let name = cookie_prefix(request);
         let cookie = format!("{name}{token}; Path=/; HttpOnly; SameSite=Strict{secure}");
         logins.insert(token, Login { began: now, used: now, session });
-        Ok(redirect("/").header("set-cookie", cookie).body(String::new())?)
+        Ok(redirect(&format!("/{page}")).header("set-cookie", cookie).body(String::new())?)
     }
 
-    fn log_out(&self, token: &str) -> Result<Response<String>> {
-        lock(&self.logins).remove(token);
-        Ok(redirect("/login").body(String::new())?)
+    fn log_out(&self, request: &Parts, location: &str) -> Result<Response<String>> {
+        lock(&self.logins).remove(session_token(request).unwrap_or_default());
+        let cookie = format!("{}; Path=/; Max-Age=0", cookie_prefix(request));
+        Ok(redirect(location).header("set-cookie", cookie).body(String::new())?)
     }
+}
+
+fn form_field(form: &[u8], name: &str) -> Option<String> {
+    form_urlencoded::parse(form).find(|it| it.0 == name).map(|it| it.1.into_owned())
+}
+
+/// Only one of the console's pages, so that a link cannot redirect a login elsewhere.
+fn wanted_page(form: &[u8]) -> &'static str {
+    let wanted = form_field(form, "page");
+    PAGES.into_iter().find(|page| wanted.as_deref() == Some(page)).unwrap_or(PAGES[0])
 }
 
 /// Browsers share cookies among ports, so the name has the port that the browser uses. Through a

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use engine::slot::first_slot_of;
 use serde::Serialize;
 
-use super::nodes::{Nodes, Peer, subfield};
+use super::nodes::{Nodes, Peer, explain, subfield};
 use crate::ctl::can_stop::unhealthy_reason;
 use crate::ctl::client::Server;
+use crate::ctl::events::{self, Event};
 use crate::ctl::shards::placement::{Shard, field, number};
 use crate::ctl::status::{Info, tiers};
 
@@ -24,7 +25,19 @@ pub(crate) struct Snapshot {
     pub shards: Vec<ShardView>,
     /// Kind and description of each line of NODES SETTINGS.
     pub differences: Vec<(String, String)>,
+    /// Why `shards` or `differences` are unknown.
+    pub shards_error: Option<String>,
+    differences_error: Option<String>,
+    /// The keys of the leaders that have answered.
     keys: u64,
+    has_all_keys: bool,
+    /// The nodes that lead a shard.
+    pub leaders: BTreeSet<u64>,
+    /// Newest first.
+    #[serde(skip)]
+    pub events: Vec<Event>,
+    #[serde(skip)]
+    pub events_error: Option<String>,
 }
 
 #[derive(Default, Serialize)]
@@ -42,6 +55,7 @@ pub(crate) struct NodeView {
     pub duty: String,
     /// Why the console cannot query it.
     pub error: String,
+    pub is_starting: bool,
     pub lag: Option<u64>,
     pub led: usize,
     pub held: usize,
@@ -91,7 +105,7 @@ impl Snapshot {
         };
         let shards = match is_spread {
             true => {
-                let reply = nodes.query_source(&["NODES", "SHARDS"]).unwrap_or_default();
+                let reply = list(nodes, "shards", &mut snapshot.shards_error);
                 reply.lines().filter_map(|line| Shard::parse(line).ok()).collect()
             }
             false => {
@@ -105,11 +119,15 @@ impl Snapshot {
             node.held = snapshot.shards.iter().filter(|it| it.voters.contains(&node.id)).count();
             snapshot.zones.insert(node.zone.clone());
         }
-        if nodes
-            .source_info()
-            .is_some_and(|it| it.number("quoring_settings_shared").ok() == Some(1))
+        snapshot.leaders = snapshot.shards.iter().filter_map(|shard| shard.leader).collect();
+        let has_answered = |leader: u64| nodes.leaders().any(|(node, _)| node == leader);
+        snapshot.has_all_keys = !snapshot.shards.is_empty()
+            && snapshot.shards.iter().all(|shard| shard.leader.is_some_and(has_answered));
+        let history = list(nodes, "events", &mut snapshot.events_error);
+        snapshot.events = events::parse(&history).rev().collect();
+        if nodes.source_info().is_none_or(|it| it.number("quoring_settings_shared").ok() == Some(1))
         {
-            let reply = nodes.query_source(&["NODES", "SETTINGS"]).unwrap_or_default();
+            let reply = list(nodes, "settings", &mut snapshot.differences_error);
             let lines = reply.lines().filter_map(|line| line.split_once(": "));
             snapshot.differences = lines.map(|(kind, text)| (kind.into(), text.into())).collect();
         }
@@ -137,6 +155,13 @@ impl Snapshot {
     }
 }
 
+/// The reply to a subcommand of NODES. It is empty after an error.
+fn list(nodes: &mut Nodes, subject: &str, error: &mut Option<String>) -> String {
+    let reply = nodes.query_source(&["NODES", subject]);
+    *error = reply.as_ref().err().map(|it| explain(it, &format!("+nodes|{subject}")));
+    reply.unwrap_or_default()
+}
+
 impl NodeView {
     fn new(id: u64, peer: &Peer, nodes: &Nodes) -> NodeView {
         let line = nodes.roster.lines().find(|line| number(line, "node") == Some(id));
@@ -160,6 +185,7 @@ impl NodeView {
                 || has_leader && text("link") == Some("up") && unhealthy_reason(line).is_some(),
             duty: text("duty").unwrap_or("full").into(),
             error: peer.error.clone(),
+            is_starting: peer.is_starting,
             lag: line.and_then(|line| number(line, "lag")),
             figures: peer.info.as_ref().map(NodeStats::new),
             tiers: peer.info.as_ref().and_then(tiers::describe),

@@ -90,6 +90,7 @@ fn row(node: &NodeView) -> [String; COLUMNS.len()] {
         _ => "follower",
     };
     let state = match node {
+        NodeView { is_starting: true, .. } => "STARTING",
         NodeView { is_up: false, .. } => "DOWN",
         _ if node.duty != "full" && !node.is_read_replica => &node.duty,
         NodeView { is_behind: true, .. } => "BEHIND",

@@ -11,7 +11,8 @@ use anyhow::Result;
 use serde::Serialize;
 
 use crate::ctl::client::refusal_of;
-use crate::ctl::console::activity::{SlowCommand, parse_map, printable, slow_command, take_number};
+use crate::ctl::console::activity::{SlowCommand, parse_map, slow_command, take_number};
+use crate::ctl::console::names::printable;
 use crate::ctl::console::nodes::Nodes;
 use crate::ctl::status::Info;
 
@@ -109,7 +110,7 @@ struct Sums {
     users: BTreeMap<String, UserLoad>,
     clients: BTreeMap<u64, ClientLoad>,
     commands: BTreeMap<String, CommandLoad>,
-    keys: BTreeMap<String, KeyLoad>,
+    keys: BTreeMap<Vec<u8>, KeyLoad>,
     slow: Vec<SlowCommand>,
 }
 
@@ -274,9 +275,9 @@ impl Sums {
         }
         let elapsed_ms = take_number(&mut report, "collection-duration-ms").unwrap_or(0).max(1);
         for (metric, is_time) in [("by-cpu-time-us", true), ("by-net-bytes", false)] {
-            for (key, amount) in parse_map(report.remove(metric)) {
+            for (key, amount) in parse_map(report.remove(metric.as_bytes())) {
                 let row = self.keys.entry(key.clone()).or_default();
-                row.key = key;
+                row.key = printable(&key);
                 let sum = if is_time { &mut row.usec } else { &mut row.bytes };
                 *sum += (amount.number()? as u64).saturating_mul(1000).div_ceil(elapsed_ms as u64);
             }

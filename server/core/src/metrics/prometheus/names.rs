@@ -215,5 +215,6 @@ pub(crate) const NO_NUMBERS: &[&str] = &[
     "standby_source",
     "standby_last_error",
     "archive_last_error",
+    "archive_location",
     "archive_rehearsal_error",
 ];
