@@ -171,7 +171,7 @@ def check_rights(tab: Tab, cluster: Cluster) -> None:
     tab.sees("#scan", "was not scanned", "%R~*")
     tab.sees("#big", "Unknown, since the scan is incomplete")
     assert "orders" not in tab.page.content()
-    cluster.send("ACL SETUSER shop -scan -nodes|events -nodes|settings")
+    cluster.send("ACL SETUSER shop -@all +info +nodes|list")
     tab.sees("#scan", "needs +scan")
     tab.open("nodes")
     tab.sees("main", "Unknown. This user needs +nodes|settings")

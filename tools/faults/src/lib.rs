@@ -188,7 +188,7 @@ listed_enum! {
         LeaseByWallClock,
         /// A learner's acknowledgement counts for a voter.
         LearnerCounted,
-        /// A read replica becomes a voter once it has caught up.
+        /// A read replica joins as an ordinary learner, and so becomes a voter.
         ReadReplicaVotes,
         /// Leadership is transferred before all executed commands are answered.
         HandoverUndrained,

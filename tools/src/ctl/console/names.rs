@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn names_of_all_scripts_stay_as_written() {
-        for name in ["उपयोगकर्ता:कुंजी", "ผู้ใช้", "தமிழ்", "cafe\u{301}", "❤️", "👩\u{200d}💻", "a  'b'"]
+        let words = ["उपयोगकर्ता:कुंजी", "ผู้ใช้", "தமிழ்"];
+        for name in words.into_iter().chain(["cafe\u{301}", "❤️", "👩\u{200d}💻", "a  'b'"])
         {
             assert_eq!(printable(name.as_bytes()), name);
         }

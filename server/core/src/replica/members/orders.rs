@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use base::config::cluster::{Cluster, NODES_MAX};
 use base::refusal::RefusalKind;
+use faults::Fault;
 use replication::group::roster::{
     Duty, Leaders, Roster, RosterEntry, Split, decode_address, encode_address, take,
 };
@@ -138,7 +139,7 @@ impl Replication {
                 self.check_join(context, members, (address, directory), is_read_replica)?;
                 let node = target.roster.add(address, directory);
                 target.learners.push(node);
-                if is_read_replica {
+                if is_read_replica && !Fault::ReadReplicaVotes.is_injected() {
                     member_mut(&mut target.roster, node)?.duty = Duty::ReadReplica;
                 }
                 node

@@ -267,11 +267,7 @@ impl Replication {
     }
 
     fn promotable_learner(&self, context: &Context, members: &Members) -> Option<NodeId> {
-        let is_candidate = |node: &NodeId| {
-            !members.roster.is_read_replica(*node) || Fault::ReadReplicaVotes.is_injected()
-        };
-        let candidates = members.learners.iter().copied().filter(is_candidate);
-        let mut caught_up = candidates.filter(|node| self.is_nearly_caught_up(*node));
+        let mut caught_up = members.joining().filter(|node| self.is_nearly_caught_up(*node));
         caught_up
             .next()
             .filter(|_| caught_up.next().is_some() || !awaits_third_node(context, members))
