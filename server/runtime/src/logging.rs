@@ -40,7 +40,7 @@ struct Log {
 
 struct LogLayer;
 
-/// Begins to collect records, which [`begin`] or [`fail`] writes. Fails if `QUORING_LOG` is invalid.
+/// Collects records until [`begin`] or [`fail`] writes them. Fails if `QUORING_LOG` is invalid.
 pub fn init() -> Result<(), String> {
     let value = variable();
     let filter = log_filter(value.as_deref()).map_err(|error| error.0)?;

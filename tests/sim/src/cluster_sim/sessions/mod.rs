@@ -303,7 +303,7 @@ impl World {
             }
         };
         self.history.note(self.now_ns, || format!("client {client} sends {pipeline}"));
-        let may_limit = !self.plan.upgrades && !self.plan.is_old && client % 2 == 0;
+        let may_limit = !self.plan.upgrades && !self.plan.is_old && client.is_multiple_of(2);
         let has_stale_users = self.has_stale_users(self.clients[client].machine);
         let is_spread = self.sees_spread_leaders(self.clients[client].machine);
         if let Some(session) = self.session_of(client) {
