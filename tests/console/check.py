@@ -204,7 +204,8 @@ def check_activity(tab: Tab, cluster: Cluster) -> None:
     tab.sees("#groups", "rank lower")
     tab.sees("#groups tr:nth-child(2)", "billing")
     tab.sees("#big", "ж…ж", "ж:1", "ж:2")
-    assert all(name in tab.page.inner_text("#big") for name in names[:3])
+    shown = tab.page.locator("#big code").all_inner_texts()
+    assert set(names[:3]) <= set(shown), shown
     cluster.send("FLUSHALL")
     tab.sees("#big", "No keys found")
 
