@@ -1,11 +1,19 @@
 //! Turns a client's bytes into text that shows them as they were written.
 
+use std::sync::LazyLock;
+
+use regex_automata::meta::Regex;
+
 /// A longer name shows its start and its end, since names often differ only there.
 const START_BYTES: usize = 150;
 const END_BYTES: usize = 50;
 
 /// The zero-width non-joiner and joiner, which belong to the spelling of many scripts and emoji.
 const JOINERS: [char; 2] = ['\u{200c}', '\u{200d}'];
+
+/// Letters, marks, numbers, punctuation, symbols and the space.
+static VISIBLE: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"[\pL\pM\pN\pP\pS ]").expect("the pattern is valid"));
 
 /// Escapes only what would be invisible or is not UTF-8. Templates escape HTML.
 pub(crate) fn printable(bytes: &[u8]) -> String {
@@ -24,13 +32,9 @@ fn escape(bytes: &[u8]) -> String {
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             let joins = JOINERS.contains(&character) && text.ends_with(|it: char| !it.is_ascii());
-            if character.is_ascii_graphic() || joins {
-                text.push(character);
-            } else if text.is_empty() {
-                text.extend(character.escape_debug());
-            } else {
-                // A string escapes a combining mark only at its start.
-                text.extend(format!("a{character}").escape_debug().skip(1));
+            match joins || VISIBLE.is_match(&*character.encode_utf8(&mut [0; 4])) {
+                true => text.push(character),
+                false => text.extend(character.escape_default()),
             }
         }
         text.extend(chunk.invalid().escape_ascii().map(char::from));
