@@ -296,6 +296,21 @@ def check_outage(tab: Tab, cluster: Cluster) -> None:
     tab.tour("unreachable")
 
 
+def check_start(tab: Tab, cluster: Cluster) -> None:
+    """The first login works without node 1. A server that is still starting then takes its port."""
+    cluster.kill(1)
+    tab.log_in()
+    tab.sees("main", "Node 1 is down")
+    flags = f"--port {cluster.port} --peer-port {free_ports(1)} --join 127.0.0.1:{free_ports(1)}"
+    words = [*flags.split(), "--cluster-token", "0" * 32, "--dir", cluster.data / "starting"]
+    with subprocess.Popen([Path(cluster.ctl).with_name("quoring"), *words]) as server:
+        try:
+            tab.sees("main", "Node 1 is starting", "waits for its cluster")
+        finally:
+            server.kill()
+    tab.page.close()
+
+
 def check_spread(tab: Tab, cluster: Cluster) -> None:
     cluster.send("NODES SPREAD")
     tab.log_in()
@@ -329,11 +344,7 @@ def main() -> None:
         expect(tab.page).to_have_title(re.compile("Out of date"))
         tab.page.close()
         with dev(options.ctl, "") as cluster:
-            cluster.kill(1)
-            tab = Tab(browser, cluster)
-            tab.log_in()
-            tab.sees("main", "Node 1 is down")
-            tab.page.close()
+            check_start(Tab(browser, cluster), cluster)
         flags = "--shards 256 -- --archive= --cluster-enabled yes --election-timeout-ms 1500"
         with dev(options.ctl, flags) as cluster:
             check_spread(Tab(browser, cluster, options.screenshots), cluster)

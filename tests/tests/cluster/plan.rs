@@ -132,6 +132,18 @@ fn planned_cluster_grows_and_is_restored_from_its_kit() {
 
 /// The files are those of `tests/directories/features.py`.
 #[test]
+fn planned_read_replica_is_not_needed_to_form_the_cluster() {
+    let _own_key = encryption::exempt("the plan has its own key");
+    let site = Site::new().unwrap();
+    let (_ports, _voters) = formed(&site, "--read-replica 127.0.0.4");
+    let replica = start(&site, 4);
+    await_output(&site, "status", "read replica");
+    assert!(plan(&site, "--set read-replica=yes", false).contains("--read-replica"));
+    await_output(&site, "promote-node 127.0.0.4", "OK");
+    converse(&mut log_in(&site, &replica), "SET k v => OK");
+}
+
+#[test]
 fn plan_of_an_earlier_release_reads_its_archive_and_forms_a_cluster() {
     ["65366cce-features", "d9bc6168-features"].into_iter().for_each(form_from_earlier_plan);
 }

@@ -223,9 +223,10 @@ impl Plan {
             .filter(move |host| config(*host).is_none_or(|it| !it.joins_as_read_replica))
     }
 
-    /// HOST:PORT of each node.
+    /// HOST:PORT of each node. The voters come first, since only they can form the cluster.
     pub(super) fn addresses(&self, port: u16) -> Vec<String> {
-        self.hosts.iter().map(|host| address(host, port)).collect()
+        let read_replicas = self.hosts.iter().filter(|host| self.voters().all(|it| it != *host));
+        self.voters().chain(read_replicas).map(|host| address(host, port)).collect()
     }
 
     /// The setting `join`. A cluster forms only when all nodes that it lists are up.
