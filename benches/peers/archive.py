@@ -5,10 +5,12 @@ history: three nodes take writes, lose their leader twice, and their archive for
 time. Then seconds are drawn and restored. Each must lie between the reads around its cut.
 cost: SET at 50x16, with and without an archive in turns.
 restore: mixed keys from a base and by `import --dir`, beside Redis's load of its RDB file.
+Then one key and a pattern by `restore --print`, beside that whole restore.
 """
 
 import argparse
 import csv
+import hashlib
 import os
 import random
 import re
@@ -344,6 +346,17 @@ def restore(site: Site) -> None:
     both_s = restore_s + timed_start("start", f"--dir restored {debug}")
     print(f"of the peer's time: {restore_s / load_s:.2f}, with the start {both_s / load_s:.2f}")
     print(f"the import of the peer's file: {import_s / load_s:.2f}")
+
+    # Every twentieth key has the SHA-1 of its number.
+    number = keys // 40 * 20
+    value = hashlib.sha1(str(number).encode()).hexdigest()
+    for name, pattern in (("one key", f"key:{number}"), ("a pattern", f"*:{number}")):
+        began = time.monotonic()
+        said = site.ctl(f"restore {site.archive} --latest --keys {pattern} --print")
+        seconds = time.monotonic() - began
+        if value not in said:
+            sys.exit(f"{pattern} has another value: {said}")
+        print(f"{name:12} {seconds:6.2f} s, {seconds / restore_s:.3f} of the whole restore")
 
 
 def main() -> None:

@@ -1,7 +1,7 @@
 //! Loads a shard from checkpoint blocks. Must never panic on corrupt input, since the blocks come
 //! from disk or from another node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 
@@ -75,6 +75,9 @@ pub struct Loader {
     limits: EncodingLimits,
     contents: Contents,
     unfinished: BTreeMap<u64, Unfinished>,
+    /// The keys that were left out, and the ids of their unfinished values.
+    skipped: Contents,
+    skipped_ids: BTreeSet<u64>,
     /// Elements that may still be preallocated. Bounded by the checkpoint's size, so that corrupt
     /// counts cannot exhaust memory.
     prealloc_budget: usize,
@@ -112,6 +115,8 @@ impl Loader {
             limits,
             contents,
             unfinished: BTreeMap::new(),
+            skipped: Contents::default(),
+            skipped_ids: BTreeSet::new(),
             prealloc_budget: capacity_max,
             offset: 0,
             settings: Settings::default(),
@@ -127,6 +132,15 @@ impl Loader {
     }
 
     pub fn load(&mut self, block: &[u8]) -> Result<(), LoadError> {
+        self.load_only(block, |_| true)
+    }
+
+    /// As [`Loader::load`]. The values of other keys than the wanted ones are not decoded.
+    pub fn load_only(
+        &mut self,
+        block: &[u8],
+        is_wanted: impl Fn(&Head<'_>) -> bool,
+    ) -> Result<(), LoadError> {
         let mut reader = Reader::new(block);
         let mut batch: SmallVec<PendingKey<'_>, PREFETCHED_KEYS_MAX> = SmallVec::new();
         while !reader.is_empty() {
@@ -134,6 +148,13 @@ impl Loader {
             let record = record::read(&mut reader)
                 .map_err(|error| LoadError::Decode { block_offset: self.offset, error })?;
             match record {
+                Record::Whole { head, .. } if !is_wanted(&head) => self.skipped.add(head.db, 1),
+                Record::Begin { head, id, .. } if !is_wanted(&head) => {
+                    self.skipped.add(head.db, 1);
+                    self.skipped_ids.insert(id);
+                }
+                Record::Piece { id, .. } if self.skipped_ids.contains(&id) => {}
+                Record::End { id } if self.skipped_ids.remove(&id) => {}
                 Record::Whole { head, kind, content } => {
                     self.validate_head(&head, offset)?;
                     let hash = self.hasher.hash(head.key);
@@ -174,10 +195,10 @@ impl Loader {
 
     /// Returns the shard as of log index `index`. Call after the last block.
     pub fn finish(mut self, index: u64) -> Result<Box<Shard>, LoadError> {
-        if !self.unfinished.is_empty() {
+        if !self.unfinished.is_empty() || !self.skipped_ids.is_empty() {
             return Err(LoadError::Incomplete { what: "incomplete value" });
         }
-        let mut loaded = Contents::default();
+        let mut loaded = self.skipped;
         self.shard.databases().for_each(|(db, database)| loaded.add(db, database.len() as u64));
         if loaded != self.contents {
             return Err(LoadError::Incomplete { what: "key count mismatch" });

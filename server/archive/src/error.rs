@@ -28,6 +28,8 @@ pub enum ErrorKind {
     WrongKey,
     /// The archive has writes that the node's log lacks.
     Diverged,
+    /// A partial replay has met a value that comes from a key which it has left out.
+    Untraced,
     /// Any other failure. It may be transient.
     Other,
 }

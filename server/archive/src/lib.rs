@@ -12,7 +12,8 @@
 //! - [`spread`], `joint_base`: the same for spread leaders. `image`: a checkpoint in parts.
 //! - [`node`]: the writer's view of its node. `tail`, `decided`: entries from a core's log.
 //!   `earlier`: those of earlier starts, which may be in other logs.
-//! - [`plan`], [`replay`]: restore. [`expiry`]: retention. [`limits`]: bounds.
+//! - [`plan`], [`replay`]: restore. [`selection`]: a restore of some keys.
+//! - [`expiry`]: retention. [`limits`]: bounds.
 //! - [`reader`]: follows the log objects. [`seal`]: the mark of a forced promotion.
 //! - [`standby`]: a database that follows an archive, and its promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
@@ -43,6 +44,7 @@ pub mod plan;
 pub mod reader;
 pub mod replay;
 pub mod seal;
+pub mod selection;
 pub mod split;
 pub mod spread;
 pub mod standby;

@@ -3,15 +3,17 @@
 //! It loads the shard's image (snapshot), then applies log entries up to the cut (restore point).
 
 use engine::checkpoint::{Contents, Loader};
+use engine::effect::decode::Decoder;
 use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
-use engine::replay::apply::replay_batch;
+use engine::replay::apply::{apply_effects, replay_batch};
 use engine::settings::Settings;
 use engine::shared::SharedBytes;
 
 use crate::object::{self, Kind, Record};
 use crate::online_split::ArchivedSplit;
 use crate::plan::Plan;
+use crate::selection::Selection;
 use crate::store::ObjectStore;
 use crate::{Error, Result};
 
@@ -25,6 +27,7 @@ pub struct Replay<'a> {
     indexes: Vec<u64>,
     /// The splits that lie ahead.
     splits: &'a [ArchivedSplit],
+    selection: Option<&'a Selection>,
     loader: Option<Loader>,
     shards: Shards,
 }
@@ -40,9 +43,15 @@ impl<'a> Replay<'a> {
             through,
             indexes: vec![0],
             splits: &plan.splits,
+            selection: None,
             loader: None,
             shards,
         }
+    }
+
+    /// With a selection, it restores only those keys, and the shard's system records.
+    pub fn only(self, selection: Option<&'a Selection>) -> Replay<'a> {
+        Replay { selection, ..self }
     }
 
     /// Fetches and applies the objects in order.
@@ -86,15 +95,27 @@ impl<'a> Replay<'a> {
                 (Kind::Entry, _) => {
                     self.end_checkpoint()?;
                     self.indexes[child] = index;
-                    entries.push((shard.into(), bytes));
+                    match self.selection {
+                        Some(selection) => {
+                            self.apply_only(selection, shard.into(), index, bytes)?
+                        }
+                        None => entries.push((shard.into(), bytes)),
+                    }
                 }
-                (Kind::Block, Some(loader)) => loader.load(bytes).map_err(Error::other)?,
+                (Kind::Block, Some(loader)) => match self.selection {
+                    Some(it) => {
+                        loader.load_only(bytes, |head| it.follows(head.db, head.key, (0, 0)))
+                    }
+                    None => loader.load(bytes),
+                }
+                .map_err(Error::other)?,
                 (Kind::Contents, None) if index <= through && !self.shards.holds(shard.into()) => {
                     let contents = Contents::decode(bytes).map_err(Error::other)?;
                     let (hasher, limits) = (self.shards.hasher(), self.settings.encoding);
                     let (count, image) = (self.shards.count(), &self.plan.images[shard_id]);
                     // Tables are presized from this value, so bound it by the parts' size.
                     let bytes = image.payload_bytes.min((body.len() * image.parts.len()) as u64);
+                    let bytes = if self.selection.is_some() { 0 } else { bytes };
                     let loader = Loader::new(shard, count, hasher, limits, contents, bytes);
                     self.loader = Some(loader.with_value_files(self.settings));
                     self.indexes[child] = index;
@@ -115,7 +136,8 @@ impl<'a> Replay<'a> {
         self.split_before(u64::MAX)?;
         let (shards, cut) = (self.take_shards(), &self.plan.cut);
         for (id, actual) in shards.iter().map(|it| (usize::from(it.id()), it.key_count())) {
-            if actual != cut.keys[id] && self.last_wanted(id) == cut.indexes[id] {
+            let is_whole = self.selection.is_none() && self.last_wanted(id) == cut.indexes[id];
+            if actual != cut.keys[id] && is_whole {
                 return Err(format!(
                     "shard {id} has {actual} keys, and the leader had {}",
                     cut.keys[id]
@@ -134,6 +156,22 @@ impl<'a> Replay<'a> {
     fn apply(&mut self, entries: &[(usize, &[u8])]) -> Result<()> {
         replay_batch(&mut self.shards, self.settings, entries)
             .map_err(|(_, error)| Error::other(error))
+    }
+
+    fn apply_only(
+        &mut self,
+        selection: &Selection,
+        shard: usize,
+        index: u64,
+        payload: &[u8],
+    ) -> Result<()> {
+        let mut effects = Vec::new();
+        for (number, effect) in Decoder::new(payload).enumerate() {
+            effects.extend(selection.narrow(effect.map_err(Error::other)?, (index, number))?);
+        }
+        apply_effects(&mut self.shards, shard, self.settings, &effects).map_err(Error::other)?;
+        self.shards.get_mut(shard).map(|shard| shard.free_slice(usize::MAX));
+        Ok(())
     }
 
     /// Carries out the splits that precede an entry.

@@ -33,6 +33,7 @@ mod migrated_settings;
 mod mirror;
 mod notifications;
 mod partial_copies;
+mod past;
 mod pinning;
 mod processes;
 mod profiling;

@@ -46,15 +46,20 @@ impl Default for Demand {
 
 impl Demand {
     pub(super) fn add(&mut self, db: u16, entry: &Entry) {
+        self.add_as(db, entry.key(), entry);
+    }
+
+    /// Adds an entry that is sent under another name.
+    pub(super) fn add_as(&mut self, db: u16, name: &[u8], entry: &Entry) {
         let (total, movable) = self.tiering.footprint(entry);
         self.total_bytes += total as u64;
         self.movable_bytes += movable as u64;
-        let [all, fixed] = &mut self.slot_bytes[usize::from(slot_of(entry.key()))];
+        let [all, fixed] = &mut self.slot_bytes[usize::from(slot_of(name))];
         *all += total as u64;
         *fixed += (total - movable) as u64;
         let mut key = None;
         while (self.sample.len() as u64 + 1) * self.stride_bytes <= self.total_bytes {
-            self.sample.push((db, Rc::clone(key.get_or_insert_with(|| entry.key().into()))));
+            self.sample.push((db, Rc::clone(key.get_or_insert_with(|| name.into()))));
             if self.sample.len() == 2 * SAMPLE_KEYS {
                 self.sample = self.sample.drain(..).skip(1).step_by(2).collect();
                 self.stride_bytes *= 2;

@@ -9,7 +9,7 @@
 //! A seal is the cut at which a promoted standby took over.
 
 mod document;
-mod operation;
+pub(super) mod operation;
 mod position;
 pub(super) mod source;
 

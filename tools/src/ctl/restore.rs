@@ -5,6 +5,7 @@ pub(super) mod delivery;
 mod fallback;
 mod fence;
 mod logins;
+mod print;
 
 use std::io::Write;
 use std::num::NonZeroU32;
@@ -12,13 +13,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use archive::catalogue::{Catalogue, Cut, End};
 use archive::plan::{Plan, Target, cuts_at};
+use archive::selection::Selection;
 use archive::standby::role::{Role, TIERING_RECORD};
 use archive::store::ObjectStore;
 use base::loading::unfinished_work;
-use clap::builder::FalseyValueParser;
+use clap::builder::{FalseyValueParser, NonEmptyStringValueParser};
 use delivery::Delivery;
 use engine::command::glob::matches;
 use engine::keyspace::Shard;
@@ -29,6 +31,7 @@ use storage::new_directory::NewDirectory;
 
 use super::archive::fetcher::Fetcher;
 use super::archive::location::Location;
+use super::archive::time::Moment;
 use super::archive::{distinct_ranges, hold, list, orders, time};
 use super::client::{Server, escape_controls};
 use super::destination::{self, Destination};
@@ -39,6 +42,9 @@ use super::memory::MemoryFlags;
 use super::operator::require_consent;
 use super::plan::folder::Folder;
 use super::server_flags::is_named;
+use super::unfinished::is_internal_key;
+
+const NO_MATCH: &str = "No key of that moment matches.";
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("moment").required(true)
@@ -48,9 +54,10 @@ use super::server_flags::is_named;
 pub struct Options {
     #[command(flatten)]
     location: Location,
-    /// Target time: '2027-01-02 03:04:05Z' (local time without a zone), or @SECONDS since 1970
-    #[arg(long, value_name = "TIME", value_parser = time::parse)]
-    to: Option<i64>,
+    /// Target time: '5 minutes ago', '2027-01-02 03:04:05Z' (local time without a zone), or
+    /// @SECONDS since 1970
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    to: Option<Moment>,
     /// The moment that `archive mark` has named
     #[arg(long, value_name = "NAME")]
     to_mark: Option<String>,
@@ -68,6 +75,14 @@ pub struct Options {
     /// Restore only keys of this database
     #[arg(long, requires = "keys", conflicts_with_all = ["dir", "all"])]
     db: Option<u16>,
+    /// With --keys: show the keys and their values as lines of JSON, and change nothing
+    #[arg(long, requires = "keys")]
+    #[arg(conflicts_with_all = ["dir", "all", "cluster", "dry_run", "only_missing", "ttl"])]
+    print: bool,
+    /// With --keys: put this text before each key's name, so that today's keys stay as they are
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(requires = "keys", conflicts_with_all = ["dir", "all", "cluster", "print"])]
+    add_prefix: Option<String>,
     /// Restore all keys and libraries into an empty running server or cluster
     #[arg(long, conflicts_with_all = ["dir", "keys"], default_value_if("cluster", "true", "true"))]
     all: bool,
@@ -117,6 +132,9 @@ enum Ttl {
 
 /// Returns false if the moment is not restorable.
 pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Result<bool> {
+    if options.print {
+        return show(options, server, out);
+    }
     let (store, catalogue, keys) = options.location.open_with_keys()?;
     let catalogue = options.await_time(catalogue, server)?;
     let opened_at = Instant::now();
@@ -158,14 +176,12 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
     let shards = loop {
         match load(options, &fetcher, &plan, directory.as_ref().zip(path)) {
             Ok(shards) => break shards,
-            Err(error) => bases.give_up(&plan.base.name, error, out)?,
+            Err(error) => plan = bases.fall_back(&*fetcher.store, &plan, error, out)?,
         }
-        let older = bases.find(&*fetcher.store, &Target::Cut(plan.cut.point.number), out)?;
-        plan = older.context("the archive has no other base for this moment")?;
         _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
     };
     check_moment(options, shards[0].system.records())?;
-    let mut shards = adjust_ttls(shards, options.ttl, plan.cut.point.time_ms, out)?;
+    let mut shards = adjust_ttls(shards, options.ttl, &plan.cut, out)?;
     if (options.cluster || directory.is_some()) && !options.old_users && !options.latest {
         // The cache is for the objects of the restore's own base.
         fetcher.cache = None;
@@ -177,7 +193,7 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
     let entries = || shards.iter().flat_map(|shard| shard.entries());
     let wanted = || entries().filter(|(db, entry)| options.selects(*db, entry.key()));
     if wanted().next().is_none() && !options.all {
-        writeln!(out, "No key of that moment matches.")?;
+        writeln!(out, "{NO_MATCH}")?;
         return Ok(false);
     } else if options.dry_run {
         return delivery::list_keys(wanted(), out);
@@ -207,6 +223,7 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
                 command: command.clone(),
                 cut,
                 existing: if keeps { Existing::Keep } else { Existing::Overwrite },
+                prefix: options.add_prefix.as_deref().unwrap_or_default().as_bytes(),
                 is_encrypted: keys.is_some(),
                 memory: &options.memory,
                 ignores_capacity: options.yes,
@@ -230,6 +247,34 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
         true => cluster::with_password(records, target, out, fill),
         false => fill(target, out),
     }
+}
+
+/// `--print`. Only the keys go to `out`, so that a program can read them.
+fn show(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let (store, catalogue) = options.location.open()?;
+    let mut bases = Bases(options.await_time(catalogue, server)?);
+    let fetcher = Fetcher { store, cache: None, megabytes_per_second: options.rate };
+    let notes = &mut std::io::stderr();
+    let Some(mut plan) = find_and_print_plan(options, &fetcher, &mut bases, None, notes)? else {
+        return Ok(false);
+    };
+    let shards = loop {
+        match load(options, &fetcher, &plan, None) {
+            Ok(shards) => break shards,
+            Err(error) => plan = bases.fall_back(&*fetcher.store, &plan, error, notes)?,
+        }
+    };
+    let entries = shards.iter().flat_map(|shard| shard.entries());
+    let shown = entries.filter(|(db, entry)| {
+        let was_alive = entry.expires_at_ms().is_none_or(|at_ms| at_ms >= plan.cut.point.time_ms);
+        was_alive && options.selects(*db, entry.key()) && !is_internal_key(entry.key())
+    });
+    let mut shown = shown.peekable();
+    if shown.peek().is_none() {
+        writeln!(notes, "{NO_MATCH}")?;
+        return Ok(false);
+    }
+    print::print_keys(shown, out)
 }
 
 /// Fails unless the restore may begin at a server that has keys.
@@ -282,6 +327,9 @@ fn load(
     directory: Option<(&NewDirectory, &Path)>,
 ) -> Result<Vec<Box<Shard>>> {
     let space = options.memory.space(directory)?;
+    if let Some(selection) = options.selection() {
+        return fetcher.restore_only(&space, plan, &random_hasher(), selection);
+    }
     space.check_plan(&*fetcher.store, plan, options.all, options.yes)?;
     let shards = fetcher.restore_within(&space, plan, &random_hasher());
     if let (Err(_), Some((directory, _))) = (&shards, directory) {
@@ -329,8 +377,9 @@ impl Options {
     /// Asks the server for a cut if the time is past, and has not reached the archive yet. An idle
     /// server makes only one cut a minute.
     fn await_time(&self, catalogue: Catalogue, server: &Server) -> Result<Catalogue> {
-        let has_server = self.destination.dir.is_none() && !self.dry_run || is_named(server);
-        match has_server && self.is_ahead_of(&catalogue) && self.to <= Some(time::now_ms()) {
+        let is_online = self.destination.dir.is_none() && !self.dry_run && !self.print;
+        let is_past = self.to_ms() <= Some(time::now_ms());
+        match (is_online || is_named(server)) && self.is_ahead_of(&catalogue) && is_past {
             true => orders::update(&self.location, catalogue, server),
             false => Ok(catalogue),
         }
@@ -339,7 +388,21 @@ impl Options {
     /// Whether the time has not reached the archive yet.
     fn is_ahead_of(&self, catalogue: &Catalogue) -> bool {
         let newest = distinct_ranges(catalogue).pop().filter(|range| range.end == End::Open);
-        newest.is_some_and(|range| Some(range.last.time_ms) < self.to)
+        newest.is_some_and(|range| Some(range.last.time_ms) < self.to_ms())
+    }
+
+    fn to_ms(&self) -> Option<i64> {
+        self.to.as_ref().map(|moment| moment.at_ms)
+    }
+
+    /// `None` if all keys are wanted.
+    fn selection(&self) -> Option<Selection> {
+        let wants_all =
+            self.keys.is_empty() || self.db.is_none() && self.keys.contains(&"*".into());
+        let mut selection = Selection::of_patterns(self.keys.iter().map(String::as_bytes), self.db);
+        // They tell whether the moment is fit for a restore.
+        selection.wants_system_records = !self.print;
+        (!wants_all).then_some(selection)
     }
 
     fn selects(&self, db: u16, key: &[u8]) -> bool {
@@ -350,15 +413,17 @@ impl Options {
 
     /// The flags that select the keys. They distinguish a rerun from another restore.
     fn describe(&self, catalogue: &Catalogue) -> String {
-        let moment = match (self.to, &self.to_mark) {
-            (Some(at_ms), _) => format!("--to '{}'", time::utc(at_ms)),
+        let moment = match (&self.to, &self.to_mark) {
+            (Some(moment), _) => format!("--to '{}'", moment.name),
             (_, Some(name)) => format!("--to-mark {name}"),
             _ => self.to_cut.map_or("--latest".into(), |number| format!("--to-cut {number}")),
         };
         let keys = self.keys.iter().map(|pattern| format!(" --keys '{pattern}'"));
         let db = self.db.map(|db| format!(" --db {db}"));
         let scope_flag = if self.cluster { " --cluster" } else { " --all" };
-        let goal: String = keys.chain(db).chain(self.all.then(|| scope_flag.into())).collect();
+        let prefix = self.add_prefix.as_ref().map(|text| format!(" --add-prefix '{text}'"));
+        let scope = self.all.then(|| scope_flag.into());
+        let goal: String = keys.chain(db).chain(prefix).chain(scope).collect();
         format!("restore {moment}{goal}, of data {}", catalogue.cluster)
     }
 }
@@ -371,7 +436,7 @@ fn find_and_print_plan(
     out: &mut impl Write,
 ) -> Result<Option<Plan>> {
     let catalogue = &bases.0.clone();
-    let target = match (options.to, &options.to_mark) {
+    let target = match (options.to_ms(), &options.to_mark) {
         (Some(at_ms), _) => {
             writeln!(out, "asked for   {}", time::both(at_ms))?;
             let cuts = cuts_at(&*fetcher.store, catalogue, at_ms)?;
@@ -419,10 +484,10 @@ fn find_and_print_plan(
 fn adjust_ttls(
     shards: Vec<Box<Shard>>,
     ttl: Ttl,
-    cut_ms: i64,
+    cut: &Cut,
     out: &mut impl Write,
 ) -> Result<Vec<Box<Shard>>> {
-    let (now_ms, count) = (time::now_ms(), shards.len());
+    let (now_ms, cut_ms, count) = (time::now_ms(), cut.point.time_ms, cut.indexes.len());
     let shift_ms = (ttl == Ttl::Shift).then_some(now_ms - cut_ms);
     match shift_ms {
         Some(ms) => writeln!(out, "expiry      shifted by {} s", ms / 1000)?,

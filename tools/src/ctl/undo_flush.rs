@@ -111,8 +111,16 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     };
     let (cut, is_encrypted) = (flush.before, keys.is_some());
     let (existing, ignores_capacity) = (Existing::Keep, options.yes);
-    let mut delivery =
-        Delivery { target, command, cut, existing, is_encrypted, memory, ignores_capacity };
+    let mut delivery = Delivery {
+        target,
+        command,
+        cut,
+        existing,
+        prefix: b"",
+        is_encrypted,
+        memory,
+        ignores_capacity,
+    };
     let outcome = delivery.send(lost, None, out)?;
     if flush.databases.contains(0) && options.covers(0) {
         target.retry_printing(out, |server, out| {

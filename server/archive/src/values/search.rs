@@ -1,24 +1,18 @@
 //! Restores a few keys of one shard from the archive, with memory for those keys alone.
 //!
-//! The results are candidates, which the caller verifies. A key that was renamed since the last
-//! base backup is missed.
+//! The results are candidates, which the caller verifies.
 
-use std::collections::BTreeSet;
-
-use engine::checkpoint::values::Values;
-use engine::effect::decode::{Change, Decoder};
 use engine::hash::Hasher64;
 use engine::image;
-use engine::keyspace::{Shard, Shards, Space};
-use engine::replay::apply::apply_effects;
 use engine::settings::Settings;
 use engine::slot::{shard_of_slot, slot_of};
 
-use crate::Result;
 use crate::catalogue::Catalogue;
-use crate::object::{self, Kind, Record};
 use crate::plan::{Plan, Target};
+use crate::replay::Replay;
+use crate::selection::Selection;
 use crate::store::ObjectStore;
+use crate::{ErrorKind, Result, object};
 
 /// Keys, each with an image of its value.
 pub type Copies = Vec<(Box<[u8]>, Vec<u8>)>;
@@ -31,57 +25,23 @@ pub fn find_values(
     let Some(slot) = keys.first().map(|key| slot_of(key)) else { return Ok(Vec::new()) };
     let catalogue = Catalogue::fetch(store)?.ok_or("it is empty")?;
     let plan = Plan::find(store, &catalogue, &Target::Latest)?.ok_or("it has no base backup")?;
-    let keys = BTreeSet::from_iter(keys.iter().map(|key| &**key));
-    let settings = Settings::default();
-    let mut shards = Shards::new(1, hasher.clone());
-    let mut values = Values::new(hasher.clone());
-    let mut applied = 0;
-    shards.put(Box::new(Shard::new(0, hasher)));
-    for name in plan.images[shard_of_slot(slot, plan.images.len())]
-        .parts
-        .iter()
-        .cloned()
-        .chain(plan.log_objects())
-    {
-        let mut body = &object::body(&name, &store.require(&name)?)?[..];
-        while let Some(Record { kind, shard, index, bytes }) = Record::take(&mut body) {
-            let shard_count = plan
-                .splits
-                .iter()
-                .rfind(|it| it.index < index)
-                .map_or(plan.images.len(), |it| it.shards.into());
-            match kind {
-                _ if usize::from(shard) != shard_of_slot(slot, shard_count) => continue,
-                Kind::Block => {
-                    _ = values.read(bytes, |head, value| {
-                        if keys.contains(head.key) {
-                            Space::new(&mut shards, &settings, head.db, 0).put(
-                                head.key,
-                                value.to_value(),
-                                None,
-                            );
-                        }
-                    })
-                }
-                Kind::Entry if index > applied => {
-                    for effect in Decoder::new(bytes).map_while(|effect| effect.ok()) {
-                        if keys.contains(effect.key)
-                            || matches!(
-                                effect.change,
-                                Change::FlushDatabase | Change::SwapDatabases { .. }
-                            )
-                        {
-                            // It fails if it depends on a key that is left out.
-                            _ = apply_effects(&mut shards, 0, &settings, &[effect]);
-                        }
-                    }
-                }
-                _ => {}
+    let (shard, settings) = (shard_of_slot(slot, plan.images.len()) as u16, Settings::default());
+    let replay = |selection: &Selection| {
+        let replay = Replay::new(&plan, shard, &settings, hasher.clone());
+        replay.only(Some(selection)).run_split(store)
+    };
+    let mut selection = Selection::of_keys(keys.iter().map(|key| &**key));
+    let shards = match replay(&selection) {
+        Err(error) if error.kind() == ErrorKind::Untraced => {
+            for name in selection.objects_to_trace(&plan) {
+                selection.trace(&object::body(&name, &store.require(&name)?)?)?;
             }
-            applied = applied.max(index);
+            replay(&selection)?
         }
-    }
-    let copies = shards.held().flat_map(Shard::entries).filter_map(|(_, entry)| {
+        result => result?,
+    };
+    let entries = shards.iter().flat_map(|shard| shard.entries()).map(|(_, entry)| entry);
+    let copies = entries.filter(|entry| selection.wants(entry.key())).filter_map(|entry| {
         let mut bytes = Vec::new();
         image::write(entry.resident()?, &mut bytes);
         Some((entry.key().into(), bytes))

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use archive::limits::OBJECT_BYTES;
-use archive::object;
 use archive::plan::Plan;
 use archive::replay::Replay;
+use archive::selection::Selection;
 use archive::store::ObjectStore;
+use archive::{ErrorKind, object};
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::shared::SharedBytes;
@@ -23,6 +24,8 @@ use crate::ctl::parallel;
 const REQUESTS_MAX: usize = 16;
 /// A request holds its object encrypted, compressed and expanded.
 const REQUEST_BYTES: usize = 3 * OBJECT_BYTES;
+/// The downloads of a restore of some keys, whose memory must not grow with the database.
+const SELECTION_BUDGET_BYTES: usize = 4 * REQUEST_BYTES;
 const ATTEMPTS: u32 = 5;
 
 pub(crate) struct Fetcher {
@@ -49,14 +52,48 @@ impl Fetcher {
         plan: &Plan,
         hasher: &Hasher64,
     ) -> Result<Vec<Box<Shard>>> {
-        let new = |shard| Replay::new(plan, shard, &space.settings, hasher.clone());
-        let mut replays: Vec<_> = (0..plan.images.len() as u16).map(new).collect();
+        self.replay(space, plan, hasher, None)
+    }
+
+    /// The result lacks the shards that the selection does not need, and may have other keys too.
+    pub(crate) fn restore_only(
+        &self,
+        space: &Space,
+        plan: &Plan,
+        hasher: &Hasher64,
+        mut selection: Selection,
+    ) -> Result<Vec<Box<Shard>>> {
+        let is_untraced = |error: &archive::Error| error.kind() == ErrorKind::Untraced;
+        match self.replay(space, plan, hasher, Some(&selection)) {
+            Err(error) if error.downcast_ref().is_some_and(is_untraced) => {}
+            result => return result,
+        }
+        let names = selection.objects_to_trace(plan).into_iter();
+        let budget = budget_beside(plan, space).min(SELECTION_BUDGET_BYTES);
+        self.read_in_batches(space, budget, "tracing renames", names, |bodies| {
+            bodies.into_iter().try_for_each(|body| selection.trace(&body?))
+        })?;
+        self.replay(space, plan, hasher, Some(&selection))
+    }
+
+    fn replay(
+        &self,
+        space: &Space,
+        plan: &Plan,
+        hasher: &Hasher64,
+        selection: Option<&Selection>,
+    ) -> Result<Vec<Box<Shard>>> {
+        let is_needed = |shard| selection.is_none_or(|it| it.needs_shard(plan, shard));
+        let images = (0..).zip(&plan.images).filter(|(shard, _)| is_needed(*shard));
+        let new = |shard| Replay::new(plan, shard, &space.settings, hasher.clone()).only(selection);
+        let mut replays: Vec<_> = images.clone().map(|(shard, _)| new(shard)).collect();
         // Interleave the shards' parts, so that each batch has work for every thread.
-        let mut parts: Vec<_> =
-            plan.images.iter().flat_map(|image| image.parts.iter().enumerate()).collect();
+        let mut parts: Vec<_> = images.flat_map(|(_, it)| it.parts.iter().enumerate()).collect();
         parts.sort_unstable();
         let names = parts.into_iter().map(|(_, name)| name.clone()).chain(plan.log_objects());
-        self.read_in_batches(space, budget_beside(plan, space), "restoring", names, |objects| {
+        let budget_max = selection.map_or(usize::MAX, |_| SELECTION_BUDGET_BYTES);
+        let budget = budget_beside(plan, space).min(budget_max);
+        self.read_in_batches(space, budget, "restoring", names, |objects| {
             let bodies = objects.into_iter().map(|body| body.map(SharedBytes::from));
             let bodies = bodies.collect::<Result<Vec<_>, _>>()?;
             let apply =

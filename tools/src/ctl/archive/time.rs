@@ -1,9 +1,28 @@
 //! Parses and formats times for operators.
 
 use anyhow::{Context, Result};
-use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use jiff::{Span, Timestamp};
+
+/// A time that may be relative, such as `5 minutes ago`.
+#[derive(Clone)]
+pub(crate) struct Moment {
+    pub at_ms: i64,
+    /// A text that stays the same when the command is repeated.
+    pub name: String,
+}
+
+impl Moment {
+    pub(crate) fn parse(text: &str) -> Result<Moment> {
+        let text = text.trim();
+        if !text.ends_with("ago") {
+            return parse(text).map(|at_ms| Moment { at_ms, name: utc(at_ms) });
+        }
+        let at = parse_relative(text, Timestamp::now(), TimeZone::system())?;
+        Ok(Moment { at_ms: at.as_millisecond(), name: text.into() })
+    }
+}
 
 pub fn now_ms() -> i64 {
     Timestamp::now().as_millisecond()
@@ -22,6 +41,12 @@ pub fn both(ms: i64) -> String {
     let local =
         Timestamp::from_millisecond(ms).unwrap_or_default().to_zoned_datetime(TimeZone::system());
     format!("{} (local {})", utc(ms), local.strftime("%F %T%.3f%:z"))
+}
+
+/// Days and longer units follow the local calendar.
+fn parse_relative(text: &str, now: Timestamp, zone: TimeZone) -> Result<Timestamp> {
+    let span: Span = text.parse().ok().context("write '5 minutes ago' or '1h 30m ago'")?;
+    Ok(now.to_zoned_datetime(zone).checked_add(span)?.timestamp())
 }
 
 fn parse_in(text: &str, zone: &TimeZone) -> Result<Timestamp> {
@@ -46,6 +71,21 @@ fn parse_in(text: &str, zone: &TimeZone) -> Result<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn relative_times_count_back_from_now() {
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let now: Timestamp = "2027-03-28 12:00:00Z".parse().unwrap();
+        let age_s = |text| {
+            parse_relative(text, now, zone.clone()).ok().map(|at| now.as_second() - at.as_second())
+        };
+        assert_eq!(age_s("5 minutes ago"), Some(300));
+        assert_eq!(age_s("1h 30m ago"), Some(5400));
+        assert_eq!(age_s("1 day ago"), Some(23 * 3600), "summer time began that night");
+        for text in ["ago", "5 ago", "long ago", "-5 minutes ago", "19000 years ago"] {
+            assert_eq!(age_s(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn times_without_a_zone_are_local_and_must_exist_once() {

@@ -180,7 +180,7 @@ fn vector_set_edit(edit: &[u8]) -> Result<Json> {
     Ok(args)
 }
 
-pub(super) fn text(bytes: &[u8]) -> Json {
+pub(crate) fn text(bytes: &[u8]) -> Json {
     str::from_utf8(bytes).map_or_else(|_| binary(bytes), Json::from)
 }
 
@@ -223,7 +223,7 @@ fn words_of(mut record: &[u8]) -> Json {
 }
 
 /// The name of a value's type, and its content.
-fn value_to_json(value: ValueRef<'_>) -> (&'static str, Json) {
+pub(crate) fn value_to_json(value: ValueRef<'_>) -> (&'static str, Json) {
     let field = |(name, value), at_ms: Option<i64>| {
         let expiry = at_ms.map(|at_ms| ("expires_ms", at_ms.into()));
         Json::from_iter([("field", text(name)), ("value", text(value))].into_iter().chain(expiry))

@@ -1,5 +1,6 @@
 //! Sends restored keys to a running server, which holds a marker until all have arrived.
 
+use std::borrow::Cow;
 use std::io::{BufWriter, Write};
 
 use anyhow::{Context, Error, Result};
@@ -29,6 +30,8 @@ pub(in crate::ctl) struct Delivery<'a> {
     /// The number of the restore point.
     pub cut: u64,
     pub existing: Existing,
+    /// Goes before the name of each key.
+    pub prefix: &'a [u8],
     /// The archive is encrypted, so no plaintext may reach a disk.
     pub is_encrypted: bool,
     pub memory: &'a MemoryFlags,
@@ -46,7 +49,7 @@ impl Delivery<'_> {
         let now_ms = time::now_ms();
         let alive = || keys().filter(|it| it.1.expires_at_ms().is_none_or(|at_ms| at_ms > now_ms));
         let mut demand = Demand::default();
-        alive().for_each(|(db, entry)| demand.add(db, entry));
+        alive().for_each(|(db, entry)| demand.add_as(db, &prefixed(self.prefix, entry), entry));
         if let Some(shortage) = self.target.retry(|server| demand.shortage(server))? {
             require_consent(self.ignores_capacity, &shortage)?;
         }
@@ -54,10 +57,12 @@ impl Delivery<'_> {
         // Event streams go first, since the events of other keys would create them.
         let is_stream = |it: &(u16, &Entry)| is_stream_key(it.1.key());
         let ordered = keys().filter(is_stream).chain(keys().filter(|it| !is_stream(it)));
-        write_rdb(ordered, libraries, BufWriter::new(file.writer())).with_context(|| {
-            let folder = if self.memory.is_limited() { "--spool" } else { "TMPDIR" };
-            format!("cannot write about {} of keys to {folder}", bytes(demand.total_bytes))
-        })?;
+        write_rdb(ordered, self.prefix, libraries, BufWriter::new(file.writer())).with_context(
+            || {
+                let folder = if self.memory.is_limited() { "--spool" } else { "TMPDIR" };
+                format!("cannot write about {} of keys to {folder}", bytes(demand.total_bytes))
+            },
+        )?;
         let progress_dir = tempfile::tempdir()?;
         // Large values are normally built under a staging key and then renamed. A user who may not
         // write this tool's keys overwrites in place instead.
@@ -77,7 +82,9 @@ impl Delivery<'_> {
             if outcome != Outcome::KeysMissing {
                 RestoreMarker::new(server, &self.command).finish()?;
             }
-            rules::report_missing(alive(), server, out).map(|()| outcome)
+            // A copy under another name takes no part in the compaction rules of its original.
+            let originals = alive().filter(|_| self.prefix.is_empty());
+            rules::report_missing(originals, server, out).map(|()| outcome)
         })
     }
 }
@@ -103,8 +110,13 @@ pub(crate) fn list_keys<'e>(
     Ok(true)
 }
 
+fn prefixed<'e>(prefix: &[u8], entry: &'e Entry) -> Cow<'e, [u8]> {
+    if prefix.is_empty() { entry.key().into() } else { [prefix, entry.key()].concat().into() }
+}
+
 fn write_rdb<'e>(
     keys: impl Iterator<Item = (u16, &'e Entry)>,
+    prefix: &[u8],
     libraries: Option<&Records>,
     mut file: impl Write,
 ) -> Result<()> {
@@ -114,7 +126,7 @@ fn write_rdb<'e>(
         writer.add_libraries(records);
     }
     let mut add = |db, entry: &Entry| {
-        let head = Head { db, expires_at_ms: entry.expires_at_ms(), key: entry.key() };
+        let head = Head { db, expires_at_ms: entry.expires_at_ms(), key: &prefixed(prefix, entry) };
         entry.with_value(|value| writer.add(head, value)).map_err(Error::msg)?;
         anyhow::Ok(file.write_all(&writer.take())?)
     };

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use anyhow::{Error, Result};
+use anyhow::{Context, Error, Result};
 use archive::catalogue::Catalogue;
 use archive::plan::{Plan, Target};
 use archive::store::ObjectStore;
@@ -30,9 +30,22 @@ impl Bases {
         }
     }
 
+    /// The plan for the same cut from an older base, after this error of a restore.
+    pub(super) fn fall_back(
+        &mut self,
+        store: &dyn ObjectStore,
+        plan: &Plan,
+        error: Error,
+        out: &mut impl Write,
+    ) -> Result<Plan> {
+        self.give_up(&plan.base.name, error, out)?;
+        let older = self.find(store, &Target::Cut(plan.cut.point.number), out)?;
+        older.context("the archive has no other base for this moment")
+    }
+
     /// Drops a base after this error of a restore from it. Returns the error unless it reports a
     /// lost part of a base, and the log objects continue from an older base without a gap.
-    pub(crate) fn give_up(&mut self, name: &str, error: Error, out: &mut impl Write) -> Result<()> {
+    fn give_up(&mut self, name: &str, error: Error, out: &mut impl Write) -> Result<()> {
         let Catalogue { bases, ranges, .. } = &mut self.0;
         let continues = |at: &usize| {
             let cuts = [at - 1, *at].map(|it| bases[it].from.number);
