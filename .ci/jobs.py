@@ -98,6 +98,7 @@ SCRIPTS = {
     "clients of Valkey": "tests/clients/stores/run",
     "Helm chart": "tests/helm/run",
     "outside services": "tests/keys/run",
+    "Azurite": "tests/azurite/run",
     "console": "tests/console/run",
     "life of a tiered database": "tests/lifecycle/run",
     "minimum Rust version": ".ci/minimum-rust",
@@ -237,6 +238,12 @@ SOAK = [
     Job("workflows", INSTALL, ".ci/workflows"),
     scripted("Helm chart", f"{SERVER} {CTL}", 900),
     scripted("outside services", f"{SERVER} {CTL}", 600),
+    Job(
+        "Azurite",
+        SUITE,
+        f"QUORING_BIN={SERVER} timeout 900 {SCRIPTS['Azurite']}",
+        ["install for Azurite", *FOR_SOAK],
+    ),
     scripted("console", CTL, 600),
     scripted("life of a tiered database", f"{SERVER} {CTL}", 1800),
     Job(

@@ -91,6 +91,8 @@ def lint() -> None:
     rest = "monitoring.podMonitor=true,monitoring.prometheusRule=true,archive.location=s3://a/b"
     run("helm lint --strict", CHART)
     run(f"helm lint --strict --set {VALUES},{rest},archive.existingSecret=s3", CHART)
+    for location in ("gs://a/b", "az://a/b"):
+        run(f"helm lint --strict --set {VALUES},archive.location={location}", CHART)
     assert 'up{job="default/quoring"}' in run(f"helm template --set {rest} quoring", CHART)
     for wrong in ["replicas=2", "replica=3", "config.requirepass=secret"]:
         done = subprocess.run(["helm", "template", "--set", wrong, CHART], capture_output=True)

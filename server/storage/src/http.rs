@@ -109,27 +109,32 @@ impl fmt::Display for Url {
 
 #[derive(Clone)]
 pub struct Request<'a> {
-    pub method: &'static str,
+    pub method: &'a str,
     pub url: Url,
     /// Names are in lower case.
-    pub headers: BTreeMap<&'static str, String>,
+    pub headers: BTreeMap<&'a str, String>,
     pub body: &'a [u8],
     /// The target is a local agent, so bypass any proxy.
     pub is_local: bool,
 }
 
-impl Request<'_> {
-    pub fn new(method: &'static str, url: Url) -> Self {
+impl<'a> Request<'a> {
+    pub fn new(method: &'a str, url: Url) -> Self {
         Request { method, is_local: url.is_loopback(), url, headers: BTreeMap::new(), body: &[] }
     }
 
-    pub fn local(method: &'static str, url: Url) -> Self {
+    pub fn local(method: &'a str, url: Url) -> Self {
         Request { is_local: true, ..Request::new(method, url) }
     }
 
     pub fn with(mut self, name: &'static str, value: &str) -> Self {
         self.headers.insert(name, value.into());
         self
+    }
+
+    /// Whether it asks an object store for names.
+    pub(crate) fn is_listing(&self) -> bool {
+        self.url.query.split('&').any(|pair| matches!(pair, "list-type=2" | "comp=list"))
     }
 }
 
@@ -191,6 +196,7 @@ impl Reply {
     }
 }
 
+#[derive(Clone, Debug)]
 pub enum Failure {
     Transient(String),
     Lasting(String),
@@ -270,7 +276,7 @@ impl Client {
 
     /// Sends one request to the store, without retries.
     pub fn send(&self, request: &Request<'_>) -> Attempt<(Reply, HeaderMap)> {
-        let is_object = request.method == "GET" && request.url.query.is_empty();
+        let is_object = request.method == "GET" && !request.is_listing();
         let body_limit = if is_object { OBJECT_BYTES_MAX } else { DOCUMENT_BYTES_MAX };
         self.exchange(request, STORE_REQUEST_TIMEOUT, body_limit)
             .map_err(|error| classify_error(error, &request.url))

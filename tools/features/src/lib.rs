@@ -4,6 +4,7 @@
 
 // Cargo warns of a dependency that is never named.
 use {
-    aws_lc_rs as _, digest as _, http as _, httparse as _, num_traits as _, once_cell as _,
-    rustls as _, serde as _, serde_json as _, smallvec as _, zeroize as _,
+    aws_lc_rs as _, base64 as _, digest as _, either as _, http as _, httparse as _, hyper as _,
+    num_traits as _, object_store as _, once_cell as _, rustls as _, serde as _, serde_json as _,
+    smallvec as _, tokio as _, zeroize as _,
 };

@@ -45,9 +45,11 @@ encryption:
   # A Secret whose key `key` has 32 bytes: raw, hexadecimal or Base64.
   existingSecret: ""
 archive:
-  # s3://BUCKET/PREFIX
+  # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
   location: ""
-  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Or annotate the service account.
+  # A Secret with the store's variables: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
+  # GOOGLE_SERVICE_ACCOUNT_KEY, or AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY. Or annotate the
+  # service account.
   existingSecret: ""
 
 serviceAccount:

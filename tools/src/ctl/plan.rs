@@ -2,6 +2,7 @@
 //! needs. It changes no machine.
 //!
 //! - `kit`: the plan and its secrets. `certificates`: its authority. `files`: private files.
+//! - `credentials`: the nodes' access to the archive's store.
 //! - `bundle`: what one node gets. [`install`]: sets a machine up from it, and tries the `store`.
 //! - [`profile`]: the tool's connection. [`init`]: forms the cluster, and rehearses a restore.
 //! - `folder`: the plan's directory, and its comparison with the cluster. [`apply`]: brings the
@@ -12,6 +13,7 @@
 pub mod apply;
 mod bundle;
 mod certificates;
+mod credentials;
 mod files;
 pub(super) mod folder;
 pub mod init;
@@ -42,7 +44,7 @@ pub struct Options {
     /// Names or addresses by which clients and nodes reach the machines; added to an existing plan
     #[arg(value_name = "HOST", value_parser = parse_host, value_delimiter = ',')]
     hosts: Vec<String>,
-    /// An unused s3://BUCKET/PREFIX, or a directory that all nodes mount
+    /// An unused prefix with s3://, gs:// or az://, or a directory that all nodes mount
     #[arg(long, value_name = "URL")]
     archive: Option<String>,
     #[command(flatten)]
@@ -73,7 +75,8 @@ pub struct Options {
 /// The changes of a kit that both `plan` and `apply` take.
 #[derive(clap::Args)]
 struct Changes {
-    /// The nodes' access key for S3, as the [default] profile of an AWS credentials file
+    /// The nodes' key for the store: an AWS credentials file with a [default] profile, a Google
+    /// service account's JSON key, or Azure's variables as lines of NAME=VALUE
     #[arg(long, value_name = "FILE")]
     archive_credentials: Option<PathBuf>,
     /// A setting of the server, such as maxmemory=6gb, or db1/zone=a for one host; may be repeated
@@ -104,8 +107,9 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
             || !plan.settings.contains_key(STANDBY_OF),
         "a standby needs the key of its primary: give --standby-of KIT"
     );
-    let is_given =
-        |name: &str| options.changes.archive_credentials.is_some() && name == kit::CREDENTIALS;
+    let own_credentials = Some(credentials::file_name(plan.credentials_service()));
+    let own_credentials = own_credentials.filter(|_| options.changes.archive_credentials.is_some());
+    let is_given = |name: &str| own_credentials == Some(name);
     if let Some(primary) = primary.as_ref().filter(|_| is_new) {
         primary.share_secrets(&kit, &plan, is_given)?;
     }

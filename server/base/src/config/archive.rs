@@ -1,5 +1,5 @@
-//! The settings of the archive (the continuous backup in a directory or S3), and of a standby that
-//! follows another database's archive.
+//! The settings of the archive (the continuous backup in a directory or an object store), and of a
+//! standby that follows another database's archive.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub const EVERY_RECORD: &[u8] = b"archive-every";
 
 #[derive(Clone, Debug)]
 pub struct Archive {
-    /// A directory or `s3://bucket/prefix`. Empty: there is no archive.
+    /// A directory, or the URL of a [`Service`]. Empty: there is no archive.
     pub location: String,
     pub s3: S3Settings,
     pub policy: Policy,
@@ -38,6 +38,47 @@ pub struct Archive {
     /// simulations.
     pub cut_ms: u64,
     pub standby: Standby,
+}
+
+/// A kind of object store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Service {
+    S3,
+    Google,
+    Azure,
+}
+
+impl Service {
+    pub const ALL: [Service; 3] = [Service::S3, Service::Google, Service::Azure];
+    /// The forms of their URLs, for messages.
+    pub const FORMS: &str = "s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX";
+
+    /// The service of a URL, and the text behind the scheme.
+    pub fn split(location: &str) -> Option<(Service, &str)> {
+        let (scheme, rest) = location.trim().split_once("://")?;
+        let service = Service::ALL.into_iter().find(|it| it.scheme().eq_ignore_ascii_case(scheme));
+        service.zip(Some(rest))
+    }
+
+    pub fn of(location: &str) -> Option<Service> {
+        Service::split(location).map(|(service, _)| service)
+    }
+
+    pub fn scheme(self) -> &'static str {
+        match self {
+            Service::S3 => "s3",
+            Service::Google => "gs",
+            Service::Azure => "az",
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Service::S3 => "S3",
+            Service::Google => "Google Cloud Storage",
+            Service::Azure => "Azure",
+        }
+    }
 }
 
 /// Another database's archive, which this one follows.
@@ -76,10 +117,15 @@ impl Default for Archive {
 }
 
 impl Archive {
-    /// How a standby reaches its source. What is not named is the same as for its own archive.
+    /// How a standby reaches its source. What is not named is the same as for its own archive,
+    /// except for the endpoint of another service.
     pub fn for_source(&self, source: &Source) -> Archive {
         let first_set = |all: [&String; 3]| all.into_iter().find(|it| !it.is_empty()).cloned();
         let (mut s3, standby) = (self.s3.clone(), &self.standby);
+        if Service::of(&self.location).is_some_and(|own| Service::of(&source.location) != Some(own))
+        {
+            s3.endpoint.clear();
+        }
         s3.endpoint =
             first_set([&source.endpoint, &standby.endpoint, &s3.endpoint]).unwrap_or_default();
         s3.region = first_set([&source.region, &standby.region, &s3.region]).unwrap_or_default();
@@ -91,7 +137,7 @@ impl Archive {
     }
 }
 
-/// S3 connection settings. Empty values fall back to AWS's variables and profile.
+/// Connection settings of an object store. Empty values fall back to the service's variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Settings {
     pub endpoint: String,

@@ -1,16 +1,19 @@
 //! The archiver's steps on real files and stores. They block, and run on background threads.
 //!
-//! - `files`: the node's logs and checkpoints. `directory`, `s3`: the stores.
+//! - `files`: the node's logs and checkpoints. `directory`, [`s3`], [`cloud`]: the stores.
+//! - `place`: a bucket and a prefix, and their listing.
 //! - [`encrypted`]: the layer around the store of an encrypted archive.
 //! - [`copies`]: the mark that keeps a copied data directory out of its original's archive.
 //! - `hold`: protects a base backup during a restore. [`rehearsal`]: a test restore.
 //! - [`source`]: the archive that a standby follows.
 
+pub mod cloud;
 pub mod copies;
 mod directory;
 pub mod encrypted;
 mod files;
 mod hold;
+mod place;
 pub mod rehearsal;
 pub mod s3;
 pub mod source;
@@ -22,8 +25,9 @@ use std::sync::Arc;
 use archive::catalogue::Catalogue;
 use archive::store::ObjectStore;
 use archive::{Error, ErrorKind, Result};
-use base::config::archive::Archive;
+use base::config::archive::{Archive, Service};
 use base::config::encryption::Encryption;
+use cloud::Cloud;
 pub use directory::{Directory, check_mounted};
 use encrypted::ArchiveKeys;
 use engine::hash::Hasher64;
@@ -37,7 +41,7 @@ use base::directory::orders::{ArchiveStep, KeysOrder};
 /// `may_create` allows creating a new archive.
 pub fn open(settings: &Archive, may_create: bool) -> Result<Arc<dyn ObjectStore>> {
     Ok(match open_url(settings)? {
-        Some(store) => Arc::new(store),
+        Some(store) => store,
         None => Arc::new(Directory::open(settings.location.as_ref(), may_create)?),
     })
 }
@@ -113,16 +117,18 @@ pub fn has_data(settings: &Archive) -> Result<bool> {
 }
 
 /// `None` for a directory. A mistyped URL must not be treated as a path.
-fn open_url(settings: &Archive) -> Result<Option<S3>> {
-    let url = settings.location.trim().split_once(':').filter(|(scheme, _)| !scheme.contains('/'));
-    let Some((scheme, rest)) = url else { return Ok(None) };
-    match rest.strip_prefix("//").filter(|_| scheme.eq_ignore_ascii_case("s3")) {
-        Some(location) => S3::open(location, &settings.s3).map(Some),
-        None => {
-            Err("an archive is s3://BUCKET/PREFIX or a directory. An S3 server's address goes \
-                     into --archive-endpoint, and a directory with a colon begins with ./"
-                .into())
-        }
+fn open_url(settings: &Archive) -> Result<Option<Arc<dyn ObjectStore>>> {
+    let Archive { location, s3: settings, .. } = settings;
+    match Service::split(location) {
+        Some((Service::S3, rest)) => Ok(Some(Arc::new(S3::open(rest, settings)?))),
+        Some((service, rest)) => Ok(Some(Arc::new(Cloud::open(service, rest, settings)?))),
+        None if location.split_once(':').is_none_or(|(start, _)| start.contains('/')) => Ok(None),
+        None => Err(format!(
+            "an archive is {} or a directory. A server's address goes into --archive-endpoint, \
+             and a directory with a colon begins with ./",
+            Service::FORMS
+        )
+        .into()),
     }
 }
 

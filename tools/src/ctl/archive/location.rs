@@ -16,7 +16,7 @@ use crate::ctl::encryption::KeyFlags;
 
 #[derive(clap::Args, Clone)]
 pub struct Location {
-    /// A directory or s3://BUCKET/PREFIX, as in the server's --archive
+    /// A directory, or a URL with s3://, gs:// or az://, as in the server's --archive
     pub archive: String,
     #[command(flatten)]
     store: StoreFlags,
@@ -26,11 +26,11 @@ pub struct Location {
 
 #[derive(clap::Args, Clone, Default)]
 pub struct StoreFlags {
-    /// The address of the S3 server
+    /// The address of the object store
     #[arg(long, value_name = "URL")]
     #[arg(env = "QUORING_ARCHIVE_ENDPOINT")]
     archive_endpoint: Option<String>,
-    /// The region of the bucket
+    /// The region of the S3 bucket
     #[arg(long, value_name = "NAME")]
     #[arg(env = "QUORING_ARCHIVE_REGION")]
     archive_region: Option<String>,
@@ -38,7 +38,7 @@ pub struct StoreFlags {
     #[arg(long, value_name = "WORD", ignore_case = true, default_value = "auto")]
     #[arg(env = "QUORING_ARCHIVE_PATH_STYLE")]
     archive_path_style: PathStyle,
-    /// Checksum algorithm for S3 uploads
+    /// Checksum algorithm for uploads to S3 and Google Cloud Storage
     #[arg(long, value_name = "WORD", ignore_case = true, default_value = "crc32c")]
     #[arg(env = "QUORING_ARCHIVE_CHECKSUM")]
     archive_checksum: Checksum,
@@ -50,11 +50,11 @@ pub struct StoreFlags {
     #[arg(long, value_name = "KEY")]
     #[arg(env = "QUORING_ARCHIVE_SSE_KMS_KEY_ID")]
     archive_sse_kms_key_id: Option<String>,
-    /// CA certificates for verifying the S3 server
+    /// CA certificates for verifying the object store
     #[arg(long, value_name = "FILE")]
     #[arg(env = "QUORING_ARCHIVE_CA_FILE")]
     archive_ca_file: Option<String>,
-    /// Without other credentials for S3, ask EC2's instance metadata
+    /// Without other credentials for the store, ask the cloud's instance metadata
     #[arg(long, value_name = "no|yes|URL", default_value = "no")]
     #[arg(value_parser = parse_instance_metadata)]
     #[arg(env = "QUORING_ARCHIVE_INSTANCE_METADATA")]

@@ -1,4 +1,4 @@
-//! Opens local and S3 files, and creates temporary ones.
+//! Opens local files and objects of stores, and creates temporary ones.
 
 use std::fs::File;
 use std::io::Write;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Error, Result, anyhow};
 use archive::store::ObjectStore;
+use base::config::archive::Service;
 
 use super::source::Source;
 use crate::ctl::archive::location::StoreFlags;
@@ -33,7 +34,7 @@ pub(crate) fn spool_error(error: std::io::Error) -> Error {
 }
 
 pub(crate) fn is_remote(path: &Path) -> bool {
-    path.to_str().is_some_and(|text| text.starts_with("s3://"))
+    path.to_str().and_then(Service::of).is_some()
 }
 
 impl Stores {
@@ -67,8 +68,10 @@ impl Stores {
 
     fn locate<'a>(&self, path: &'a Path) -> Result<(Arc<dyn ObjectStore>, &'a str)> {
         let parts = path.to_str().and_then(|text| text.rsplit_once('/'));
-        let parts = parts.filter(|(folder, name)| *folder != "s3:/" && !name.is_empty());
-        let (folder, name) = parts.context("an object is named s3://BUCKET/PREFIX/NAME")?;
+        let parts = parts.filter(|(folder, name)| !folder.ends_with(":/") && !name.is_empty());
+        let (folder, name) = parts.context(
+            "an object is named s3://BUCKET/PREFIX/NAME, or likewise with gs:// or az://",
+        )?;
         Ok((self.s3.open(folder)?, name))
     }
 }

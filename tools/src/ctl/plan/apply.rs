@@ -161,7 +161,7 @@ fn describe_requests(options: &Options, folder: &Folder, server: &Server) -> Vec
     let lacks_user = folder.kit.has(ON_CALL_PASSWORD) && !has_on_call_user(folder, server);
     let requests = [
         (*renew || certificates.is_some() || !shared_name.is_empty(), "new certificates"),
-        (archive_credentials.is_some(), "a new key for S3"),
+        (archive_credentials.is_some(), "a new key for the store"),
         (options.on_call || lacks_user, "the user on-call"),
     ];
     requests.iter().filter(|it| it.0).map(|(_, what)| format!("all nodes: {what}")).collect()

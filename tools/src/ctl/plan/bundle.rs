@@ -4,12 +4,11 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::Result;
+use base::config::archive::Service;
 use serde::{Deserialize, Serialize};
 
-use super::certificates;
-use super::kit::{
-    AWAITS_RESTORE, CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan, READ_REPLICA, TOKEN, Texts,
-};
+use super::kit::{AWAITS_RESTORE, DATA_KEY, Kit, PASSWORD, Plan, READ_REPLICA, TOKEN, Texts};
+use super::{certificates, credentials};
 
 pub(super) const CERTIFICATE: &str = "tls.crt";
 pub(crate) const TLS_KEY: &str = "tls.key";
@@ -51,10 +50,19 @@ pub(super) struct Bundle {
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Files {
-    pub aws_credentials: Option<String>,
+    aws_credentials: Option<String>,
+    google_credentials: Option<String>,
+    azure_credentials: Option<String>,
     pub certificate: String,
     pub tls_key: String,
     pub data_key: String,
+}
+
+impl Files {
+    pub(super) fn credentials(&self) -> impl Iterator<Item = (Service, &String)> {
+        let all = [&self.aws_credentials, &self.google_credentials, &self.azure_credentials];
+        credentials::by_service(all)
+    }
 }
 
 impl Bundle {
@@ -81,8 +89,14 @@ impl Bundle {
         settings.extend(plan.settings.clone());
         settings.extend(plan.host_settings.get(host).cloned().unwrap_or_default());
         let [certificate, tls_key] = certificates::files_of(host);
+        let read = |service| {
+            let name = credentials::file_name(service);
+            kit.has(name).then(|| kit.read(name)).transpose()
+        };
         let files = Files {
-            aws_credentials: kit.has(CREDENTIALS).then(|| kit.read(CREDENTIALS)).transpose()?,
+            aws_credentials: read(Service::S3)?,
+            google_credentials: read(Service::Google)?,
+            azure_credentials: read(Service::Azure)?,
             certificate: kit.read(&certificate)?,
             tls_key: kit.read(&tls_key)?,
             data_key: kit.read(DATA_KEY)?,

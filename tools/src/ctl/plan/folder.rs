@@ -6,12 +6,13 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Error, Result};
+use base::config::archive::Service;
 use base::config::encryption::{Encryption, KeySource};
 use replication::link::proof::Key;
 use tempfile::NamedTempFile;
 
 use super::bundle::{Bundle, NOT_COMPARED};
-use super::kit::{self, AWAITS_RESTORE, CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan, TOKEN};
+use super::kit::{self, AWAITS_RESTORE, DATA_KEY, Kit, PASSWORD, Plan, TOKEN};
 use super::profile::{self, Profile};
 use super::{certificates, files};
 use crate::ctl::client::{Link, Server, Value};
@@ -191,9 +192,9 @@ impl Folder {
     pub(crate) fn archive_fault(&self) -> Option<String> {
         let mut archive = self.plan.config().ok()?.archive;
         archive.location.clone_from(&self.plan.archive);
-        let is_reachable = match self.plan.is_in_s3() {
-            true => self.kit.has(CREDENTIALS),
-            false => std::fs::read_dir(Path::new(&archive.location).join("log")).is_ok(),
+        let is_reachable = match Service::of(&archive.location) {
+            Some(service) => self.kit.has_credentials(service),
+            None => std::fs::read_dir(Path::new(&archive.location).join("log")).is_ok(),
         };
         let read = || match storage::archive::has_data(&archive)? {
             true => storage::archive::try_read(&archive, &encryption_by(&self.kit.path(DATA_KEY))),

@@ -18,8 +18,9 @@ use toml::{Table, Value};
 
 use super::bundle::{Bundle, CERTIFICATE, FIXED, Files, TLS_KEY};
 use super::certificates::Validity;
+use super::credentials::{file_name, file_variable};
 use super::folder::encryption_by;
-use super::kit::{CREDENTIALS, DATA_KEY, Texts, config_of, read_as_server};
+use super::kit::{DATA_KEY, Texts, config_of, read_as_server};
 use super::{files, store};
 use crate::ctl::client::{Server, command};
 use crate::ctl::status::Info;
@@ -219,8 +220,10 @@ impl Installation {
 
     /// A renewal of certificates does not depend on the store.
     fn check_store(&self, state: State) -> Result<()> {
-        let present = files::read(&self.directory.join(CREDENTIALS)).ok();
-        let is_proven = state == State::Member && present == self.bundle.files.aws_credentials;
+        let is_present = |(service, text): (_, &String)| {
+            files::read(&self.directory.join(file_name(service))).is_ok_and(|it| it == *text)
+        };
+        let is_proven = state == State::Member && self.bundle.files.credentials().all(is_present);
         match is_proven || self.archive_directory().is_some() {
             true => Ok(()),
             false => store::check(&self.bundle),
@@ -286,8 +289,8 @@ impl Installation {
     }
 
     fn files(&self) -> impl Iterator<Item = (&str, &String)> {
-        let Files { aws_credentials, certificate, tls_key, data_key } = &self.bundle.files;
-        let credentials = aws_credentials.as_ref().map(|text| (CREDENTIALS, text));
+        let Files { certificate, tls_key, data_key, .. } = &self.bundle.files;
+        let credentials = self.bundle.files.credentials().map(|(it, text)| (file_name(it), text));
         let others = [(DATA_KEY, data_key), (TLS_KEY, tls_key), (CERTIFICATE, certificate)];
         others.into_iter().chain(credentials)
     }
@@ -350,16 +353,17 @@ impl Installation {
         directories.try_for_each(|path| self.provide(path))?;
         let path = self.directory.join(CONFIG);
         files::supersede(&path, &toml::to_string(&self.settings)?)?;
-        let credentials = self.bundle.files.aws_credentials.as_ref().map(|_| CREDENTIALS);
-        let variable = credentials
-            .map(|name| format!("AWS_SHARED_CREDENTIALS_FILE={:?} ", self.directory.join(name)));
+        let variables = String::from_iter(self.bundle.files.credentials().map(|(service, _)| {
+            format!("{}={:?} ", file_variable(service), self.directory.join(file_name(service)))
+        }));
         if !self.is_packaged {
-            let variable = variable.unwrap_or_default();
-            writeln!(out, "Start the node with:\n{variable}quoring --config {path:?}")?;
+            writeln!(out, "Start the node with:\n{variables}quoring --config {path:?}")?;
             return Ok(true);
         }
         let mut unit = format!("[Unit]\nRequiresMountsFor={:?}\n", self.config.dir);
-        unit.extend(variable.map(|it| format!("[Service]\nEnvironment={it}\n")));
+        if !variables.is_empty() {
+            unit += &format!("[Service]\nEnvironment={variables}\n");
+        }
         fs::create_dir_all(UNIT_DIRECTORY)?;
         let mut file = fs::File::create(Path::new(UNIT_DIRECTORY).join("plan.conf"))?;
         file.write_all(unit.as_bytes()).and_then(|()| file.sync_all())?;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Error, Result, bail, ensure};
 use base::acl::token::sigv4::hex;
+use base::config::archive::Service;
 use base::config::cluster::id_of_token;
 use base::config::encryption::{Encryption, KeySource};
 use base::config::nearest::nearest;
@@ -16,17 +17,15 @@ use base::config::{Config, Durability, settings};
 use replication::cipher::{DataKey, KeyId};
 use runtime::secrets::random_bytes;
 use serde::{Deserialize, Serialize};
-use storage::archive::s3::lasting_access_key;
 use storage::keys::wrapper::Wrapper;
 
-use super::{bundle, files, parse_host};
+use super::{bundle, credentials, files, parse_host};
 
 pub(super) const DIRECTORY: &str = "kit";
 pub(crate) const PLAN: &str = "plan.toml";
 pub(crate) const PASSWORD: &str = "password";
 pub(super) const TOKEN: &str = "cluster-token";
 pub(crate) const DATA_KEY: &str = "data.key";
-pub(crate) const CREDENTIALS: &str = "aws-credentials";
 pub(crate) const CA_CERTIFICATE: &str = "ca.crt";
 pub(crate) const CA_KEY: &str = "ca.key";
 /// The directory of the nodes' certificates and keys.
@@ -139,26 +138,25 @@ impl Kit {
         wrapper.expect("it has a key").wrap(&sample).map(drop).map_err(Error::msg)
     }
 
-    /// Returns the file to add to the kit, if any. It has only the one access key.
+    /// Returns the file to add to the kit, if any.
     pub(crate) fn check_credentials(&self, plan: &Plan, given: Option<&Path>) -> Result<Texts> {
-        let Some(path) = given else {
-            let has_role = plan.config()?.archive.s3.instance_metadata != "no";
-            ensure!(
-                !plan.is_in_s3() || has_role || self.has(CREDENTIALS),
-                "the nodes need access to S3: give --archive-credentials FILE, or on EC2 --set \
-                 archive-instance-metadata=yes"
-            );
-            return Ok(Texts::new());
-        };
-        let Some([id, secret]) = lasting_access_key(&files::read(path)?) else {
-            bail!(
-                "{} needs a [default] profile with aws_access_key_id and aws_secret_access_key, \
-                 and without a session token, which would expire",
-                path.display()
-            );
-        };
-        let text = format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}");
-        Ok([(CREDENTIALS.into(), text)].into())
+        let service = plan.credentials_service();
+        if let Some(path) = given {
+            let text = credentials::read(service, path)?;
+            return Ok([(credentials::file_name(service).into(), text)].into());
+        }
+        let has_role = plan.config()?.archive.s3.instance_metadata != "no";
+        ensure!(
+            Service::of(&plan.archive).is_none() || has_role || self.has_credentials(service),
+            "the nodes need access to {}: give --archive-credentials FILE, or on that cloud's \
+             machines --set archive-instance-metadata=yes",
+            service.name()
+        );
+        Ok(Texts::new())
+    }
+
+    pub(super) fn has_credentials(&self, service: Service) -> bool {
+        self.has(credentials::file_name(service))
     }
 }
 
@@ -173,8 +171,9 @@ impl Plan {
         ensure!(!self.settings.contains_key(READ_REPLICA), "name read replicas by --read-replica");
         self.hosts.iter().chain(&self.shared_names).try_for_each(|it| parse_host(it).map(drop))?;
         ensure!(
-            self.is_in_s3() || self.archive.starts_with('/'),
-            "--archive must be s3://BUCKET/PREFIX, or an absolute path"
+            Service::of(&self.archive).is_some() || self.archive.starts_with('/'),
+            "--archive must be {}, or an absolute path",
+            Service::FORMS
         );
         for (host, settings) in &self.host_settings {
             ensure!(
@@ -235,8 +234,10 @@ impl Plan {
         Ok(Vec::from_iter(self.voters().map(|host| address(host, port))).join(","))
     }
 
-    pub(crate) fn is_in_s3(&self) -> bool {
-        self.archive.starts_with("s3://")
+    /// The service for `--archive-credentials`. A standby may need them only for its source.
+    pub(super) fn credentials_service(&self) -> Service {
+        let source = || Service::of(self.settings.get(STANDBY_OF)?);
+        Service::of(&self.archive).or_else(source).unwrap_or(Service::S3)
     }
 }
 

@@ -12,6 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use base::config::archive::Service;
 use base::machine::tls::TlsSettings;
 use base::refusal::RefusalKind;
 use clap::ArgMatches;
@@ -19,9 +20,9 @@ use clap::parser::ValueSource;
 use runtime::tls::client::Connector;
 use serde::{Deserialize, Serialize};
 
-use super::files;
 use super::folder::{Folder, ON_CALL, PROFILE};
 use super::kit::{self, Kit, Plan, Texts};
+use super::{credentials, files};
 use crate::ctl::client::{Link, Server};
 use crate::ctl::members::node_of;
 use crate::ctl::parallel;
@@ -64,6 +65,8 @@ pub(super) struct Profile {
     cacert: Option<PathBuf>,
     encryption_key_file: Option<PathBuf>,
     aws_credentials_file: Option<PathBuf>,
+    google_credentials_file: Option<PathBuf>,
+    azure_credentials_file: Option<PathBuf>,
     #[serde(default)]
     store: Texts,
 }
@@ -131,14 +134,19 @@ pub fn apply(path: &Path, scope: Scope) -> Result<()> {
         );
         command.env(name, value);
     }
-    if let Some(file) = &profile.aws_credentials_file {
+    let Profile { aws_credentials_file, google_credentials_file, azure_credentials_file, .. } =
+        &profile;
+    let all = [aws_credentials_file, google_credentials_file, azure_credentials_file];
+    for (service, file) in credentials::by_service(all) {
+        command.env(credentials::file_variable(service), file);
+    }
+    if aws_credentials_file.is_some() {
         let ignored = Vec::from_iter(AWS_OVERRIDES.into_iter().filter(|it| variable(it).is_some()));
         if !ignored.is_empty() {
             eprintln!("note: using the profile's access to S3, not {}", ignored.join(", "));
         }
         AWS_OVERRIDES.iter().for_each(|name| _ = command.env_remove(name));
-        command.env("AWS_SHARED_CREDENTIALS_FILE", file).env("AWS_PROFILE", "default");
-        command.env("AWS_CONFIG_FILE", "/dev/null");
+        command.env("AWS_PROFILE", "default").env("AWS_CONFIG_FILE", "/dev/null");
     }
     let login = profile.login()?;
     if scope >= Scope::Login {
@@ -190,7 +198,9 @@ impl Profile {
             password_file: file(kit::PASSWORD),
             cacert: file(kit::CA_CERTIFICATE),
             encryption_key_file: file(kit::DATA_KEY),
-            aws_credentials_file: file(kit::CREDENTIALS),
+            aws_credentials_file: file(credentials::file_name(Service::S3)),
+            google_credentials_file: file(credentials::file_name(Service::Google)),
+            azure_credentials_file: file(credentials::file_name(Service::Azure)),
             store,
         })
     }
@@ -213,6 +223,8 @@ impl Profile {
             cacert: Some(kit::CA_CERTIFICATE.into()),
             encryption_key_file: None,
             aws_credentials_file: None,
+            google_credentials_file: None,
+            azure_credentials_file: None,
             store: Texts::new(),
             ..Profile::of(kit, plan)?
         };
@@ -243,6 +255,8 @@ impl Profile {
             cacert: locate(self.cacert),
             encryption_key_file: locate(self.encryption_key_file),
             aws_credentials_file: locate(self.aws_credentials_file),
+            google_credentials_file: locate(self.google_credentials_file),
+            azure_credentials_file: locate(self.azure_credentials_file),
             ..self
         }
     }

@@ -4,11 +4,13 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use base::config::archive::Service;
 
+use super::credentials;
 use super::files;
 use super::kit::{
-    self, AWAITS_RESTORE, CA_CERTIFICATE, CA_KEY, CREDENTIALS, DATA_KEY, Kit, PASSWORD, Plan,
-    STANDBY_OF, STANDBYS,
+    self, AWAITS_RESTORE, CA_CERTIFICATE, CA_KEY, DATA_KEY, Kit, PASSWORD, Plan, STANDBY_OF,
+    STANDBYS,
 };
 
 pub(super) struct Primary {
@@ -54,8 +56,9 @@ impl Primary {
         is_given: impl Fn(&str) -> bool,
     ) -> Result<()> {
         files::create_directory(&kit.0)?;
-        let shared = [DATA_KEY, PASSWORD, CA_CERTIFICATE, CA_KEY, CREDENTIALS];
-        for name in shared.into_iter().filter(|name| self.kit.has(name) && !is_given(name)) {
+        let shared = [DATA_KEY, PASSWORD, CA_CERTIFICATE, CA_KEY].into_iter();
+        let shared = shared.chain(Service::ALL.map(credentials::file_name));
+        for name in shared.filter(|name| self.kit.has(name) && !is_given(name)) {
             files::supersede(&kit.path(name), &self.kit.read(name)?)?;
         }
         // `apply` must not replace the key on one side alone.

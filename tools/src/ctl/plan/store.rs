@@ -1,26 +1,36 @@
-//! Tries a bundle's access to S3 from its node, while a mistake is still cheap to correct.
+//! Tries a bundle's access to the store from its node, while a mistake is still cheap to correct.
 //!
-//! The S3 client takes its key from the environment, so a child process makes the requests.
+//! A store's client takes its key from the environment, so a child process makes the requests.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use base::acl::token::sigv4::hex;
+use base::config::archive::Service;
 use runtime::secrets::random_bytes;
 use storage::archive::s3::lasting_access_key;
 
 use super::bundle::Bundle;
-use super::files;
 use super::kit::{DATA_KEY, config_of};
+use super::{credentials, files};
 
 pub(super) fn check(bundle: &Bundle) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["install", "-", "--try-store"]).stdin(Stdio::piped());
-    if let Some(text) = &bundle.files.aws_credentials {
-        let [id, secret] = lasting_access_key(text).context("the bundle's S3 key is damaged")?;
-        command.env("AWS_ACCESS_KEY_ID", id).env("AWS_SECRET_ACCESS_KEY", secret);
-        command.env_remove("AWS_SESSION_TOKEN");
+    let directory = tempfile::tempdir()?;
+    for (service, text) in bundle.files.credentials() {
+        if service == Service::S3 {
+            // The caller's variables and profile would come before a file.
+            let [id, secret] =
+                lasting_access_key(text).context("the bundle's S3 key is damaged")?;
+            command.env("AWS_ACCESS_KEY_ID", id).env("AWS_SECRET_ACCESS_KEY", secret);
+            command.env_remove("AWS_SESSION_TOKEN");
+        } else {
+            let path = directory.path().join(credentials::file_name(service));
+            files::replace(&path, text)?;
+            command.env(credentials::file_variable(service), path);
+        }
     }
     let mut child = command.spawn()?;
     child.stdin.take().expect("it is piped").write_all(toml::to_string(bundle)?.as_bytes())?;

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub struct FollowOptions {
     /// The primary's --archive. Without it, an unfinished forced promotion is cancelled
     archive: Option<String>,
-    /// The address of its S3 server
+    /// The address of its object store
     #[arg(long, value_name = "URL", requires = "archive")]
     archive_endpoint: Option<String>,
     /// The region of its bucket

@@ -11,8 +11,8 @@ use crate::config::archive::{
 pub(super) static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive",
-        "DIRECTORY|s3://BUCKET/PREFIX",
-        "Location of the continuous backup",
+        "DIRECTORY|URL",
+        "Location of the continuous backup; a URL begins with s3://, gs:// or az://",
         |c| c.archive.location.clone(),
         Text(|c, v| put(&mut c.archive.location, Ok(without_final_slashes(v).into()))),
     )
@@ -66,16 +66,16 @@ pub(super) static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-endpoint",
         "URL",
-        "The address of the S3 server",
+        "The address of the object store",
         |c| c.archive.s3.endpoint.clone(),
         Text(|c, v| put(&mut c.archive.s3.endpoint, Ok(v.into()))),
     )
-    .default_is("AWS_ENDPOINT_URL, else AWS")
+    .default_is("for S3 AWS_ENDPOINT_URL, else the cloud's own")
     .cluster_wide(),
     Setting::new(
         "archive-region",
         "NAME",
-        "The region of the bucket",
+        "The region of the S3 bucket",
         |c| c.archive.s3.region.clone(),
         Text(|c, v| put(&mut c.archive.s3.region, Ok(v.into()))),
     )
@@ -92,7 +92,7 @@ pub(super) static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-checksum",
         "crc32c|md5|none",
-        "Checksum algorithm for S3 uploads",
+        "Checksum algorithm for uploads to S3 and Google Cloud Storage",
         |c| format!("{:?}", c.archive.s3.checksum).to_lowercase(),
         Text(|c, v| put(&mut c.archive.s3.checksum, word(v))),
     )
@@ -123,21 +123,21 @@ pub(super) static ARCHIVE: &[Setting] = &[
     Setting::new(
         "archive-ca-file",
         "FILE",
-        "CA certificates for verifying the S3 server",
+        "CA certificates for verifying the object store",
         |c| c.archive.s3.ca_file.clone(),
         Text(|c, v| put(&mut c.archive.s3.ca_file, Ok(v.into()))),
     )
-    .default_is("AWS_CA_BUNDLE, else the system's"),
+    .default_is("for S3 AWS_CA_BUNDLE, else the system's"),
     Setting::new(
         "archive-instance-metadata",
         "no|yes|URL",
-        "Without other credentials for S3, ask EC2's instance metadata",
+        "Without other credentials for the store, ask the cloud's instance metadata",
         |c| c.archive.s3.instance_metadata.clone(),
         Text(|c, v| put(&mut c.archive.s3.instance_metadata, parse_instance_metadata(v))),
     ),
     Setting::new(
         "standby-of",
-        "DIRECTORY|s3://BUCKET/PREFIX",
+        "DIRECTORY|URL",
         "Make a new database a read-only standby that follows this archive",
         |c| c.archive.standby.location.clone(),
         Text(|c, v| put(&mut c.archive.standby.location, Ok(without_final_slashes(v).into()))),
@@ -146,7 +146,7 @@ pub(super) static ARCHIVE: &[Setting] = &[
     Setting::new(
         "standby-endpoint",
         "URL",
-        "The address of the S3 server with the followed archive",
+        "The address of the object store with the followed archive",
         |c| c.archive.standby.endpoint.clone(),
         Text(|c, v| put(&mut c.archive.standby.endpoint, Ok(v.into()))),
     )

@@ -1,15 +1,14 @@
 //! The address of an archive's objects.
 
-use base::config::archive::{PathStyle, S3Settings};
+use base::config::archive::{PathStyle, S3Settings, Service};
 
 use super::environment::Environment;
 use super::signature::encode;
+use crate::archive::place::{Place, is_valid_name};
 use crate::http::{Request, Url};
 
 pub(crate) struct Bucket {
-    pub name: String,
-    /// Empty, or it ends in `/`.
-    pub prefix: String,
+    pub place: Place,
     pub region: String,
     /// Includes the bucket; no trailing `/`.
     pub endpoint: Url,
@@ -21,16 +20,8 @@ impl Bucket {
         settings: &S3Settings,
         environment: &Environment,
     ) -> Result<Bucket, String> {
-        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
-        let folders = prefix.split('/').filter(|folder| !folder.is_empty());
-        if !is_valid_name(name)
-            || location.contains('?')
-            || location.split('/').any(|it| matches!(it, "." | ".."))
-        {
-            return Err("an archive in S3 is named s3://BUCKET/PREFIX. The server's address goes \
-                        into --archive-endpoint"
-                .into());
-        }
+        let place = Place::parse(Service::S3, location)?;
+        let name = &place.bucket;
         if name.ends_with("--x-s3") {
             return Err(
                 "a directory bucket lists in no order: take a general purpose bucket".into()
@@ -57,12 +48,11 @@ impl Bucket {
             true => endpoint.path = format!("{}/{name}", endpoint.path),
             false => endpoint.host = format!("{name}.{}", endpoint.host),
         }
-        let prefix = folders.flat_map(|folder| [folder, "/"]).collect();
-        Ok(Bucket { name: name.into(), prefix, region: region.into(), endpoint })
+        Ok(Bucket { place, region: region.into(), endpoint })
     }
 
     pub(crate) fn object(&self, method: &'static str, name: &str) -> Request<'static> {
-        Request::new(method, self.endpoint.join(&encode(&format!("{}{name}", self.prefix), b"/")))
+        Request::new(method, self.endpoint.join(&encode(&self.place.key(name), b"/")))
     }
 
     pub(crate) fn listing(&self, query: String) -> Request<'static> {
@@ -73,8 +63,4 @@ impl Bucket {
         };
         Request::new("GET", Url { query, ..url })
     }
-}
-
-fn is_valid_name(text: &str) -> bool {
-    !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it))
 }

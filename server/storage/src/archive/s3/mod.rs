@@ -13,7 +13,6 @@ pub(crate) mod signature;
 
 pub use environment::{lasting_access_key, read_text};
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,13 +29,7 @@ use md5::{Digest, Md5};
 use signature::{encode_query, sign};
 use ureq::http::HeaderMap;
 
-use crate::http::{Client, Failure, Reply, Request, retry_within};
-
-/// S3's maximum page size for listings.
-const PAGE_NAMES_MAX: usize = 1000;
-
-/// Bounds a runaway listing. Ten million base backup parts would be 160 TiB.
-const PAGES_MAX: usize = 10_000;
+use crate::http::{Client, Failure, Reply, Request};
 
 /// The part size of the AWS CLI: about a tenth of a second on one connection.
 const PART_BYTES: usize = 8 << 20;
@@ -50,9 +43,6 @@ pub struct S3 {
     client: Client,
     credentials: Credentials,
     multipart: Mutex<multipart::Support>,
-    /// The store has replied once. Before that, a failure more likely means a wrong address than an
-    /// outage.
-    has_answered: AtomicBool,
     is_replica: AtomicBool,
 }
 
@@ -67,9 +57,9 @@ impl S3 {
         let ca_file = environment.choose(&settings.ca_file, &["AWS_CA_BUNDLE"], "ca_bundle");
         let client = Client::new(ca_file, bucket.endpoint.is_secure)?;
         let credentials = Credentials::new(&bucket.region, settings.instance_metadata.clone());
-        let (multipart, has_answered, is_replica) = Default::default();
+        let (multipart, is_replica) = Default::default();
         let settings = settings.clone();
-        Ok(S3 { bucket, settings, client, credentials, multipart, has_answered, is_replica })
+        Ok(S3 { bucket, settings, client, credentials, multipart, is_replica })
     }
 
     fn put(&self, name: &str, bytes: &[u8]) -> Result<bool> {
@@ -122,18 +112,12 @@ impl S3 {
             let replication = headers.get("x-amz-replication-status");
             self.is_replica.fetch_or(replication.is_some_and(|it| it == "REPLICA"), Relaxed);
             let outcome = parse(&mut reply, &headers);
-            self.has_answered.fetch_or(outcome.is_some() || action == "read", Relaxed);
+            if outcome.is_some() || action == "read" {
+                self.bucket.place.note_answer();
+            }
             outcome.ok_or_else(|| reply.refusal(&self.remedy(request, &reply)))
         };
-        // A name may come from a manifest, and a proxy may resolve `..`.
-        if name.is_empty() || name.split('/').any(|part| part == "..") {
-            return Err(format!("invalid object name {name:?}").into());
-        }
-        let Bucket { name: bucket, prefix, .. } = &self.bucket;
-        let outage_max = || self.settings.outage_max * u32::from(self.has_answered.load(Relaxed));
-        retry_within(outage_max, attempt).map_err(|cause| {
-            format!("cannot {action} s3://{bucket}/{prefix}{name}: {cause}").into()
-        })
+        self.bucket.place.request((action, name), self.settings.outage_max, attempt)
     }
 
     fn remedy(&self, request: &Request<'_>, reply: &Reply) -> String {
@@ -157,7 +141,7 @@ impl S3 {
                  does, try --archive-checksum md5"
             }
             "InvalidRequest" => "try --archive-checksum md5",
-            "NoSuchKey" if request.url.query.contains("list-type") => {
+            "NoSuchKey" if request.is_listing() => {
                 "give --archive-endpoint without the bucket's name"
             }
             "" if reply.status == 400 && !request.url.is_secure => {
@@ -218,33 +202,21 @@ impl ObjectStore for S3 {
     }
 
     fn list_sizes(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<Listed>> {
-        let (root, mut names) = (&self.bucket.prefix, BTreeMap::new());
-        let mut cursor = (!after.is_empty()).then(|| ("start-after", format!("{root}{after}")));
-        for _ in 0..PAGES_MAX {
+        self.bucket.place.list((prefix, after, limit), |wanted| {
             let mut query = vec![
                 ("list-type", "2".into()),
-                // Asked for one key, MinIO returns only the folder placeholder, as the last page.
-                ("max-keys", (limit - names.len()).clamp(2, PAGE_NAMES_MAX).to_string()),
-                ("prefix", format!("{root}{prefix}")),
+                ("max-keys", wanted.count.to_string()),
+                ("prefix", wanted.prefix),
             ];
-            query.extend(cursor.clone());
+            query.extend(wanted.after.map(|key| ("start-after", key)));
+            query.extend(wanted.token.map(|token| ("continuation-token", token)));
             let request = self.bucket.listing(encode_query(query));
             let ((keys, token), sizes) =
                 self.send(("list", prefix), &request, |reply, _| page(reply).zip(sizes(reply)))?;
-            // Skip folder placeholders, whose names end in a slash.
-            let is_wanted =
-                |name: &&str| name.starts_with(prefix) && *name > after && !name.ends_with('/');
-            for (at, key) in keys.iter().enumerate() {
-                let size = sizes.get(at).copied().filter(|_| sizes.len() == keys.len());
-                names.extend(key.strip_prefix(root).filter(is_wanted).map(|it| (it.into(), size)));
-            }
-            match token.filter(|_| names.len() < limit).map(|token| ("continuation-token", token)) {
-                None => return Ok(names.into_iter().take(limit).collect()),
-                next if next == cursor => break,
-                next => cursor = next,
-            }
-        }
-        Err(format!("the listing of s3://{}/{root}{prefix} does not end", self.bucket.name).into())
+            let has_sizes = sizes.len() == keys.len();
+            let size = |at| has_sizes.then(|| sizes[at]);
+            Ok((keys.into_iter().enumerate().map(|(at, key)| (key, size(at))).collect(), token))
+        })
     }
 
     fn delete(&self, name: &str) -> Result<()> {
@@ -270,7 +242,7 @@ fn is_stored(reply: &Reply) -> Option<bool> {
     }
 }
 
-fn checksum_header(kind: Checksum, bytes: &[u8]) -> Option<(&'static str, String)> {
+pub(super) fn checksum_header(kind: Checksum, bytes: &[u8]) -> Option<(&'static str, String)> {
     let (name, sum) = match kind {
         Checksum::Crc32c => ("x-amz-checksum-crc32c", crc32c::crc32c(bytes).to_be_bytes().to_vec()),
         Checksum::Md5 => ("content-md5", Md5::digest(bytes).to_vec()),

@@ -1,9 +1,10 @@
-//! Tests without network I/O. `tests/tests/server/s3` sends requests to a mock.
+//! Tests without network I/O. `tests/tests/server/stores` sends requests to a mock.
 
-use base::config::archive::PathStyle;
+use base::config::archive::{PathStyle, Service};
 
 use super::signature::Keys;
 use super::*;
+use crate::archive::place::Place;
 use crate::http::Url;
 
 /// The examples of "Signature Calculations for the Authorization Header" in S3's API reference.
@@ -12,7 +13,8 @@ fn signatures_equal_the_published_ones() {
     let (id, secret) = ("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY");
     let keys = Keys { id: id.into(), secret: secret.into(), token: None, expires: None };
     let endpoint = Url::parse("", "http://examplebucket.s3.amazonaws.com").unwrap();
-    let bucket = Bucket { name: "".into(), prefix: "".into(), region: "".into(), endpoint };
+    let place = Place::parse(Service::S3, "examplebucket").unwrap();
+    let bucket = Bucket { place, region: "".into(), endpoint };
     let put = Request { body: b"Welcome to Amazon S3.", ..bucket.object("PUT", "test$file.text") };
     for (request, signature) in [
         (

@@ -1,5 +1,8 @@
 //! Tests the archive in S3. Each process's environment points all endpoints at the mock.
+//!
+//! - `clouds`: the other stores, and what all have in common.
 
+mod clouds;
 mod mock;
 
 use std::path::PathBuf;
@@ -34,10 +37,14 @@ impl Site {
     }
 
     fn command(&self, program: PathBuf, variables: &str) -> Command {
+        let (url, address) = (&self.mock.url, self.mock.url.split_once("//").unwrap().1);
         let mut command = Command::new(program.canonicalize().unwrap());
         command.env_clear().current_dir(&self.home).env("HOME", self.home.path());
         command.env("AWS_ENDPOINT_URL", &self.mock.url);
         command.env("AWS_EC2_METADATA_SERVICE_ENDPOINT", &self.mock.url);
+        command.envs(["GCE_METADATA_HOST", "GCE_METADATA_IP"].map(|name| (name, address)));
+        command.env("IDENTITY_ENDPOINT", format!("{url}/metadata/identity/oauth2/token"));
+        command.env("AZURE_AUTHORITY_HOST", format!("{url}/"));
         command.envs(variables.split(' ').filter_map(|pair| pair.split_once('=')));
         give_key(&mut command);
         command
@@ -57,13 +64,15 @@ impl Site {
         server
     }
 
-    /// Runs `quoring-ctl`. `@` stands for the archive.
-    fn check(&self, variables: &str, words: &str, expected: Result<(), &str>) {
+    /// Runs `quoring-ctl`, and returns its output. `@` stands for the archive.
+    #[track_caller]
+    fn check(&self, variables: &str, words: &str, expected: Result<(), &str>) -> String {
         let mut command = self.command(ctl_binary().unwrap(), variables);
         let output = command.args(words.replace('@', ARCHIVE).split(' ')).output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.success(), expected.is_ok(), "{words}: {said}");
         assert!(said.contains(expected.err().unwrap_or("")) && !said.contains(SECRET), "{said}");
+        said
     }
 
     fn write_until(&self, server: &Server, is_reached: impl Fn(&State) -> bool) {
@@ -152,7 +161,7 @@ fn refusals_name_their_cause() {
     site.mock.state().faults.extend([("GET", 503, "SlowDown"); 5]);
     site.check(KEYS, list, Err("SlowDown"));
     site.check(KEYS, list, Err("there is no archive"));
-    for location in ["gs://bucket", "s3:/bucket", "s3://", &site.mock.url] {
+    for location in ["ftp://bucket", "s3:/bucket", "s3://", &site.mock.url] {
         let command = site.command(binary().unwrap(), KEYS);
         let said = Server::refuses_by(command, site.home.path(), &["--archive", location]);
         assert!(said.unwrap().contains("s3://BUCKET/PREFIX"));

@@ -1,6 +1,9 @@
 //! A mock of S3, STS, a container endpoint and instance metadata on one loopback port.
+//! `clouds` adds the other stores.
 //!
 //! It checks key ids and tokens. Published vectors and `benches/peers/archive.py` check signatures.
+
+mod clouds;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -96,8 +99,8 @@ fn serve(stream: impl Read + Write, state: &Mutex<State>) -> Option<()> {
     let mut stream = BufReader::new(stream);
     loop {
         let request = Request::read(&mut stream)?;
-        let (status, body) = state.lock().unwrap().answer(&request)?;
-        let head = format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n", body.len());
+        let ((status, body), more) = state.lock().unwrap().answer(&request)?;
+        let head = format!("HTTP/1.1 {status} -\r\n{more}content-length: {}\r\n\r\n", body.len());
         stream.get_mut().write_all(&[head.into_bytes(), body].concat()).ok()?;
     }
 }
@@ -131,7 +134,8 @@ impl Request {
 }
 
 impl State {
-    fn answer(&mut self, request: &Request) -> Option<Reply> {
+    /// Returns the reply, and its further header lines.
+    fn answer(&mut self, request: &Request) -> Option<(Reply, String)> {
         let is_due = self.faults.front().is_some_and(|fault| fault.0 == request.method);
         match is_due.then(|| self.faults.pop_front().unwrap()) {
             None => Some(self.route(request)),
@@ -139,11 +143,15 @@ impl State {
                 self.route(request);
                 None
             }
-            Some((_, status, code)) => Some(error(status, code)),
+            Some((_, status, code)) => Some((error(status, code), String::new())),
         }
     }
 
-    fn route(&mut self, request: &Request) -> Reply {
+    fn route(&mut self, request: &Request) -> (Reply, String) {
+        self.route_to_cloud(request).unwrap_or_else(|| (self.route_to_aws(request), String::new()))
+    }
+
+    fn route_to_aws(&mut self, request: &Request) -> Reply {
         let has_id = |id| request.field("authorization").contains(&format!("Credential={id}/"));
         let is_known =
             has_id("fixed") || has_id("brief") && request.field("x-amz-security-token") == SECRET;
