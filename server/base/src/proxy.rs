@@ -9,8 +9,6 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use proxy_header::{Error, ParseConfig, ProxyHeader};
 
-use crate::config::unix_socket;
-
 pub const SETTING: &str = "proxy-protocol-from";
 
 /// Addresses take up to 232 bytes. The rest is for extensions, which are skipped.
@@ -48,10 +46,10 @@ impl ProxyNetworks {
         self.0.is_empty()
     }
 
-    /// Whether a connection from this peer must begin with a header.
+    /// Whether a connection from this peer must begin with a header. Port 0 is the Unix socket.
     pub fn contains(&self, peer: SocketAddr) -> bool {
         let address = peer.ip().to_canonical();
-        peer != unix_socket::ADDRESS && self.0.iter().any(|network| network.contains(&address))
+        peer.port() != 0 && self.0.iter().any(|network| network.contains(&address))
     }
 }
 

@@ -219,7 +219,7 @@ impl Host for Machine {
         self.exit_state.restart.note_setting(name, value);
     }
 
-    fn change_logging(&self, settings: base::config::logging::Logging, sets_level: bool) {
+    fn change_logging(&self, settings: base::machine::logging::Logging, sets_level: bool) {
         logging::change(settings, sets_level);
     }
 

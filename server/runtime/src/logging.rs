@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use base::config::log_filter::{log_filter, log_targets};
-use base::config::logging::{Format, Level, Logging, Timestamps};
+use base::machine::logging::{Format, Level, Logging, Timestamps};
 use record::Record;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};

@@ -19,12 +19,13 @@ pub(crate) const CRATES: &[(&str, Layers)] = &[
 const BASE: Layers = &[
     ("limits", "machine::limits"),
     ("placement", "limits"),
+    ("proxy", ""),
     ("refusal", ""),
     ("resp", "limits"),
     ("text", ""),
     ("acl", "limits machine text"),
-    ("machine", "acl limits placement"),
-    ("config", "acl limits machine placement text"),
+    ("machine", "acl limits placement proxy"),
+    ("config", "acl limits machine placement proxy text"),
     ("directory", "config limits machine"),
 ];
 

@@ -10,7 +10,7 @@
 //! - [`redis_conf`], [`redis_flags`]: Redis's file format and command line.
 //! - `redis_files`: refuses a start beside Redis's data. [`unix_socket`]: its settings.
 //! - [`stored_tls`]: TLS settings that outlast a restart.
-//! - [`logging`]: the level and format of the log. [`log_filter`]: levels by module.
+//! - [`log_filter`]: log levels by module, from the environment.
 //! - [`rewrite`]: CONFIG REWRITE. [`nearest`]: suggestions for misspelled names.
 //! - [`memory_text`], [`output_limits`]: parsers for sizes and buffer limits.
 
@@ -29,7 +29,6 @@ pub mod healing;
 pub mod io_backend;
 pub mod join;
 pub mod log_filter;
-pub mod logging;
 pub mod memory_text;
 mod modules;
 pub mod nearest;
@@ -163,7 +162,7 @@ pub struct Config {
     pub catch_up_bytes_per_second: u64,
     pub bind: Vec<IpAddr>,
     pub metrics: MetricsPort,
-    pub logging: logging::Logging,
+    pub logging: crate::machine::logging::Logging,
     pub dir: PathBuf,
     /// The setting `databases`, which only asks for a count.
     pub databases: usize,

@@ -9,6 +9,7 @@ mod archive_rows;
 mod cluster_rows;
 mod defrag_rows;
 mod encryption_rows;
+mod log_rows;
 #[cfg(test)]
 mod page;
 mod row;

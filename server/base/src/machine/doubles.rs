@@ -119,7 +119,7 @@ impl Host for FakeHost {
 
     fn note_setting(&self, _name: &str, _value: &[u8]) {}
 
-    fn change_logging(&self, _: crate::config::logging::Logging, _sets_level: bool) {}
+    fn change_logging(&self, _: super::logging::Logging, _sets_level: bool) {}
 
     fn note_role(&self, _is_replica: bool) {}
 

@@ -14,9 +14,9 @@ use super::audit::AuditQueue;
 use super::file_watch::{FileStamp, FileWatch};
 use super::keyring::Keyring;
 use super::known_peers::KnownPeers;
+use super::logging::Logging;
 use super::node::Node;
 use super::tls::{TlsSettings, TlsStats};
-use crate::config::logging::Logging;
 
 /// The allocator, as defragmentation needs it.
 pub trait Heap: Sync {

@@ -2,7 +2,7 @@
 //!
 //! - [`io`]: inputs and outputs. [`host`]: synchronous calls. [`known_peers`]: peer identities.
 //! - [`node`], with [`totals`], [`accounts`] and [`messages`]: the state that the cores share.
-//! - [`line_rate`]: log rate limiting. [`rdb_transfer`]: the reply to SYNC.
+//! - [`logging`], [`line_rate`]: the log's settings and rate. [`rdb_transfer`]: the reply to SYNC.
 //! - [`exchange`]: MIGRATE's requests. [`founding`]: a standalone server becomes a cluster.
 //! - [`tls`]: TLS settings and statistics. [`large`]: work for a background thread.
 //! - [`keyring`]: token issuers. [`audit`]: the audit log's queue.
@@ -23,6 +23,7 @@ pub mod known_peers;
 pub mod large;
 pub mod limits;
 pub mod line_rate;
+pub mod logging;
 pub mod messages;
 pub mod node;
 pub mod online_split;

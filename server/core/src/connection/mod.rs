@@ -8,6 +8,7 @@ pub mod filter;
 mod held_messages;
 mod kept;
 pub mod listener;
+mod load;
 pub mod login;
 pub(crate) mod meter;
 pub(crate) mod order;

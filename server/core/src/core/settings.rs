@@ -1,11 +1,12 @@
 //! Applies settings changed by CONFIG or by the cluster to a core's components (ADR 60).
 
 use archive::standby::role::{Role, TIERING_RECORD};
+use base::config::Durability;
 use base::config::archive::{EVERY_MS_DEFAULT, EVERY_RECORD};
 use base::config::settings::PASSWORD;
 use base::config::shared::{Order, RECORD, display_value};
-use base::config::{Durability, logging};
 use base::machine::io::Output;
+use base::machine::logging;
 use engine::limits::DATABASES_MIN;
 use engine::system::{SYSTEM_SHARD, Section};
 use engine::tier::Mode;

@@ -5,7 +5,7 @@
 
 use std::fmt::{Debug, Write};
 
-use base::config::logging::{Format, Timestamps};
+use base::machine::logging::{Format, Timestamps};
 use jiff::Timestamp;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level};

@@ -9,10 +9,11 @@ use engine::settings::{IdempotenceBounds, Policy};
 use super::Change::{Always, If};
 use super::Set::{Bytes, Text};
 use super::cluster_rows::{CLUSTERS, DISCOVERY};
+use super::log_rows::{COMMAND_LOGS, LOG};
 use super::tls_rows::TLS;
 use super::values::{
     addresses, classes, database_count, grants_channels, memory, number, percentiles, put,
-    segment_bytes, switch, word, word_of, yes_no,
+    segment_bytes, switch, word, yes_no,
 };
 use super::{Config, Durability, SetError, Setting};
 use crate::config::cpu_list::{format_cpu_list, parse_cpu_list};
@@ -45,33 +46,6 @@ pub(crate) static TOPICS: &[(&str, &[Setting])] = &[
     ("Packed forms of values", PACKED),
     ("Idempotent ids of streams", IDEMPOTENCE),
     ("Archive", super::archive_rows::ARCHIVE),
-];
-
-static LOG: &[Setting] = &[
-    Setting::new(
-        crate::config::logging::LEVEL,
-        "debug|verbose|notice|warning|nothing",
-        "The least important messages that are logged",
-        |c| word_of(&c.logging.level),
-        Text(|c, v| put(&mut c.logging.level, word(v))),
-    )
-    .changes(Always),
-    Setting::new(
-        "log-format",
-        "legacy|logfmt|json",
-        "The form of a line; `legacy`: plain text",
-        |c| word_of(&c.logging.format),
-        Text(|c, v| put(&mut c.logging.format, word(v))),
-    )
-    .changes(Always),
-    Setting::new(
-        "log-timestamp-format",
-        "legacy|iso8601|milliseconds",
-        "The form of the field `timestamp` in `logfmt` and `json`",
-        |c| word_of(&c.logging.timestamps),
-        Text(|c, v| put(&mut c.logging.timestamps, word(v))),
-    )
-    .changes(Always),
 ];
 
 static SERVER: &[Setting] = &[
@@ -861,45 +835,6 @@ pub(super) static IDENTITY: &[Setting] = &[
     read_only("slave-read-only").alias_of("replica-read-only"),
 ];
 
-pub(super) static COMMAND_LOGS: &[Setting] = &[
-    slower_than("slowlog-log-slower-than"),
-    slower_than("commandlog-execution-slower-than").alias_of("slowlog-log-slower-than"),
-    slow_entries("slowlog-max-len"),
-    slow_entries("commandlog-slow-execution-max-len").alias_of("slowlog-max-len"),
-    Setting::new(
-        "commandlog-request-larger-than",
-        "BYTES",
-        "Minimum size of a request in COMMANDLOG; 0: all, -1: none",
-        |c| c.size_logs.bytes_min[0].to_string(),
-        Text(|c, v| put(&mut c.size_logs.bytes_min[0], number(v, -1, i64::MAX))),
-    )
-    .changes_everywhere(),
-    Setting::new(
-        "commandlog-large-request-max-len",
-        "COUNT",
-        "Entries that COMMANDLOG keeps of type `large-request`",
-        |c| c.size_logs.entries_max[0].to_string(),
-        Text(|c, v| put(&mut c.size_logs.entries_max[0], number(v, 0, i64::MAX))),
-    )
-    .changes_everywhere(),
-    Setting::new(
-        "commandlog-reply-larger-than",
-        "BYTES",
-        "Minimum size of a reply in COMMANDLOG; 0: all, -1: none",
-        |c| c.size_logs.bytes_min[1].to_string(),
-        Text(|c, v| put(&mut c.size_logs.bytes_min[1], number(v, -1, i64::MAX))),
-    )
-    .changes_everywhere(),
-    Setting::new(
-        "commandlog-large-reply-max-len",
-        "COUNT",
-        "Entries that COMMANDLOG keeps of type `large-reply`",
-        |c| c.size_logs.entries_max[1].to_string(),
-        Text(|c, v| put(&mut c.size_logs.entries_max[1], number(v, 0, i64::MAX))),
-    )
-    .changes_everywhere(),
-];
-
 const fn read_only(name: &'static str) -> Setting {
     Setting::new(
         name,
@@ -907,28 +842,6 @@ const fn read_only(name: &'static str) -> Setting {
         "With `no`, INFO and HELLO call a follower a master. It forwards writes either way",
         |c| yes_no(c.discovery.replica_read_only),
         Text(|c, v| put(&mut c.discovery.replica_read_only, switch(v))),
-    )
-    .changes_everywhere()
-}
-
-const fn slower_than(name: &'static str) -> Setting {
-    Setting::new(
-        name,
-        "MICROSECONDS",
-        "Minimum duration of a command in SLOWLOG; 0: every command, -1: none",
-        |c| c.slowlog_slower_than_us.to_string(),
-        Text(|c, v| put(&mut c.slowlog_slower_than_us, number(v, -1, i64::MAX))),
-    )
-    .changes_everywhere()
-}
-
-const fn slow_entries(name: &'static str) -> Setting {
-    Setting::new(
-        name,
-        "COUNT",
-        "Commands that SLOWLOG keeps",
-        |c| c.slowlog_entries_max.to_string(),
-        Text(|c, v| put(&mut c.slowlog_entries_max, number(v, 0, i64::MAX))),
     )
     .changes_everywhere()
 }
