@@ -13,9 +13,10 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from hits import free_port
 from measuring import ANY_CPU, Section, leader_of, start_nodes
 from page import OWN
-from servers import Server, await_ready, free_port, spawn
+from servers import Server, await_ready, spawn
 
 LOAD = "--command 'SET <key> <value>' --no-load -c 10 --rate 500"
 ROUNDS, SECONDS = 7, 2
