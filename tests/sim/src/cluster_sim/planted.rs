@@ -70,7 +70,7 @@ planted! {
     FullAwaitsMarker 18 NO_PROGRESS
     MarkerUnsaid 11 NO_PROGRESS
     ReplayOvertaken 143 "was answered|not a value"
-    OutIgnored 80 "has too many holders"
+    OutIgnored 81 "has too many holders"
     LeavesAlone 1172 NO_PROGRESS
     WaitingQueued 225 "was answered"
     AskersUnseen 4 NO_PROGRESS
