@@ -36,12 +36,14 @@ ARRAY_COMMANDS = {
     "AROP SUM 1000": "AROP numbers 0 999 SUM",
     "AROP MAX 1000": "AROP numbers 0 999 MAX",
     "AROP SUM 1000 fractions": "AROP fractions 0 999 SUM",
+    "AROP SUM 1000 prices": "AROP prices 0 999 SUM",
     "ARGREP MATCH 1000": "ARGREP dense 0 999 MATCH 777",
     "ARGREP RE 1000": "ARGREP dense 0 999 RE [7-9]77$",
 }
 ARRAY_VALUES: dict[str, Callable[[int], tuple[int, object]]] = {
     "numbers": lambda at: (at, at * 7),
     "fractions": lambda at: (at, at % 4000 / 4),
+    "prices": lambda at: (at, at * 7919 % 100_000 / 100),
     "dense": lambda at: (at, f"v{at % 100_000}"),
     "long": lambda at: (at, f"{at:-<40}"),
     "sparse": lambda at: (at * 1000, at),

@@ -4,6 +4,8 @@
 
 use std::cmp::Ordering;
 
+use smallvec::SmallVec;
+
 /// Redis copies the text into a buffer of this size, its terminator included.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
 
@@ -36,6 +38,8 @@ pub enum Extended {
 }
 
 use Extended::{Finite, Infinite};
+
+type Digits = SmallVec<u8, 32>;
 
 impl Extended {
     pub const ZERO: Extended = Finite { negative: false, mantissa: 0, exponent: EXPONENT_MIN };
@@ -270,7 +274,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
 
 /// Splits `digits[.digits][mark exponent]` into the digits without the point, how many of them
 /// follow it, and the exponent.
-fn split_number(text: &[u8], mark: u8, is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>, i64, i64)> {
+fn split_number(text: &[u8], mark: u8, is_digit: fn(&u8) -> bool) -> Option<(Digits, i64, i64)> {
     let (digits, exponent) = match text.iter().position(|b| b.eq_ignore_ascii_case(&mark)) {
         Some(at) => (&text[..at], parse_exponent(&text[at + 1..])?),
         None => (text, 0),
@@ -279,7 +283,9 @@ fn split_number(text: &[u8], mark: u8, is_digit: fn(&u8) -> bool) -> Option<(Vec
         Some(at) => (&digits[..at], &digits[at + 1..]),
         None => (digits, &digits[..0]),
     };
-    let all = [whole, fraction].concat();
+    let mut all = Digits::new();
+    all.extend_from_slice_copy(whole);
+    all.extend_from_slice_copy(fraction);
     (!all.is_empty() && all.iter().all(is_digit)).then_some((all, fraction.len() as i64, exponent))
 }
 

@@ -1,4 +1,5 @@
-//! AROP. Redis computes in long doubles, so this does too, with integers as a shortcut.
+//! AROP. Redis computes in long doubles, so this does too. Integers and doubles are shortcuts
+//! while nothing is rounded.
 
 use super::{Meter, array_of, parse_range};
 use crate::args::Args;
@@ -32,6 +33,8 @@ enum Operation<'a> {
 #[derive(Clone, Copy)]
 enum Number {
     Integer(i64),
+    /// Always finite.
+    Double(f64),
     Real(Extended),
 }
 
@@ -86,10 +89,8 @@ pub(crate) fn aggregate(call: &mut Call<'_, '_>) -> CommandResult {
             reply.bulk_or_null(best.map(Number::print).as_ref().map(String::as_bytes));
         }
         Operation::Sum => {
-            // The inner `None` is NaN: the sum of both infinities.
-            let add = |a: Option<Number>, b: Option<Number>| a?.plus(b?);
             let sum = integers.sum().map(|sum| Some(Number::Integer(sum)));
-            let sum = sum.or_else(|| reduce(array, range, &mut meter, |it| Some(Some(it)), add));
+            let sum = sum.or_else(|| sum_of_numbers(array, range, &mut meter));
             let text = sum.map(|sum| sum.map_or_else(|| "nan".into(), Number::print));
             reply.bulk_or_null(text.as_ref().map(String::as_bytes));
         }
@@ -113,6 +114,38 @@ fn parse_operation(args: Args<'_>) -> Result<Operation<'_>, CommandError> {
     if args.len() == 5 { Ok(operation) } else { Err(wrong_arity("arop")) }
 }
 
+/// `None` if the range has no number. The inner `None` is NaN: the sum of both infinities.
+fn sum_of_numbers(
+    array: &Array,
+    range: (u64, u64),
+    meter: &mut Meter<'_>,
+) -> Option<Option<Number>> {
+    // Adding to -0 changes no number. This loop ends at the first sum that a double would round.
+    let (mut exact_sum, mut count) = (Some(-0.0), 0);
+    array.scan(range, |_, element| {
+        let new = match element {
+            Element::Integer(integer) => i32::try_from(integer).ok().map(f64::from),
+            Element::Double(bits) => Some(f64::from_bits(bits)),
+            Element::Text(_) => None,
+        };
+        (exact_sum, count) = (exact_sum.zip(new).and_then(|(a, b)| exact_plus(a, b)), count + 1);
+        exact_sum.is_some() && meter.spend(1)
+    });
+    let add = |a: Option<Number>, b: Option<Number>| a?.plus(b?);
+    match exact_sum {
+        Some(sum) => (count > 0).then_some(Some(Number::Double(sum))),
+        None => reduce(array, range, meter, |it| Some(Some(it)), add),
+    }
+}
+
+/// `None` if the sum is rounded or overflows. Subtracting the larger operand from it is exact, and
+/// so reveals that.
+#[inline]
+fn exact_plus(a: f64, b: f64) -> Option<f64> {
+    let sum = a + b;
+    (sum - a == b && sum - b == a).then_some(sum)
+}
+
 /// Combines the numbers of a range that `convert` accepts. `None` if there is none.
 #[inline]
 fn reduce<T: Copy>(
@@ -126,7 +159,7 @@ fn reduce<T: Copy>(
     array.scan(range, |_, element| {
         let (number, steps) = match element {
             Element::Integer(integer) => (Some(Number::Integer(integer)), 1),
-            Element::Double(bits) => (Some(Number::Real(Extended::of_double_bits(bits))), 1),
+            Element::Double(bits) => (Some(Number::Double(f64::from_bits(bits))), 1),
             Element::Text(text) => parse_text(text),
         };
         if let Some(new) = number.and_then(&convert) {
@@ -173,6 +206,7 @@ impl Number {
     fn real(self) -> Extended {
         match self {
             Number::Integer(integer) => Extended::of_integer(integer),
+            Number::Double(double) => Extended::of_double_bits(double.to_bits()),
             Number::Real(real) => real,
         }
     }
@@ -181,6 +215,7 @@ impl Number {
     fn is_below(self, other: Number) -> bool {
         match (self, other) {
             (Number::Integer(a), Number::Integer(b)) => a < b,
+            (Number::Double(a), Number::Double(b)) => a < b,
             _ => self.real().sort_key() < other.real().sort_key(),
         }
     }
@@ -199,7 +234,7 @@ impl Number {
     fn truncated(self) -> Option<i64> {
         match self {
             Number::Integer(integer) => Some(integer),
-            Number::Real(real) => real.truncated(),
+            _ => self.real().truncated(),
         }
     }
 

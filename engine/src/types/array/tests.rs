@@ -102,6 +102,17 @@ fn aggregates_of_integers_equal_plain_arithmetic() {
 }
 
 #[test]
+fn sums_that_a_double_would_round_keep_the_bits_of_a_long_double() {
+    Fixture::new(1).check_flat(&[
+        ("ARSET k 0 0.25 3 -1.5 4503599627370496.0 -4503599627370496.0", ":5"),
+        ("AROP k 0 2 SUM", "1.75"),
+        ("AROP k 0 4 SUM", "1.75"),
+        ("AROP k 4 0 SUM", "1.75"),
+        ("AROP k 0 2 MIN", "-1.5"),
+    ]);
+}
+
+#[test]
 fn resize_of_a_ring_keeps_the_ttl_although_it_keeps_no_element() {
     let mut fixture = Fixture::new(1);
     fixture.check_flat(&[
