@@ -192,6 +192,8 @@ fn is_unlogged_by_fault(category: &str) -> bool {
         (Fault::SuggestionEditUnlogged, "search"),
         (Fault::SketchEditUnlogged, "cms"),
         (Fault::SeriesEditUnlogged, "timeseries"),
+        (Fault::ArrayEditUnlogged, "array"),
+        (Fault::VectorSetEditUnlogged, "vectorset"),
     ]
     .into_iter()
     .any(|(fault, affected)| fault.is_injected() && affected == category)

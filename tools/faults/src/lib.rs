@@ -467,6 +467,10 @@ listed_enum! {
         ColdReadUnfenced,
         /// Edits of an existing time series leave no effects.
         SeriesEditUnlogged,
+        /// Edits of an existing array leave no effects.
+        ArrayEditUnlogged,
+        /// Edits of an existing vector set leave no effects.
+        VectorSetEditUnlogged,
         /// A failed script or transaction keeps its changes, although it asked for a rollback.
         RollbackSkipped,
         /// The error of a rollback does not wait for the data that it shows.

@@ -57,6 +57,8 @@ planted! {
     SuggestionEditUnlogged 0 WRONG_DATA
     SketchEditUnlogged 0 WRONG_DATA
     SeriesEditUnlogged 0 WRONG_DATA
+    ArrayEditUnlogged 0 WRONG_DATA
+    VectorSetEditUnlogged 0 WRONG_DATA
     EventUnlogged 0 WRONG_DATA
     RollbackSkipped 0 "extension types disagree"
     FollowerUnindexed 1 "search: "
@@ -396,6 +398,8 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
         | Fault::SuggestionEditUnlogged
         | Fault::SketchEditUnlogged
         | Fault::SeriesEditUnlogged
+        | Fault::ArrayEditUnlogged
+        | Fault::VectorSetEditUnlogged
         | Fault::EventUnlogged
         | Fault::RollbackSkipped => Plan { documents: true, ..killed },
         _ => Plan { forgetful: false, ..base },
