@@ -98,6 +98,8 @@ impl<'a> Args<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OwnedArgs {
     buffer: Vec<u8>,
+    /// In place of `buffer`, for a long command. Nothing can be pushed then.
+    shared: Option<Box<SharedBytes>>,
     ranges: Vec<ArgRange>,
 }
 
@@ -112,36 +114,54 @@ impl OwnedArgs {
 
     pub fn copy_of(args: Args<'_>) -> OwnedArgs {
         let total = args.ranges.iter().map(|r| r.len as usize).sum();
-        let mut owned =
-            OwnedArgs { buffer: Vec::with_capacity(total), ranges: Vec::with_capacity(args.len()) };
+        let (buffer, ranges) = (Vec::with_capacity(total), Vec::with_capacity(args.len()));
+        let mut owned = OwnedArgs { buffer, shared: None, ranges };
         for word in args.iter_from(0) {
             owned.push(word);
         }
         owned
     }
 
+    /// Shares the receive buffer if the arguments fill most of it, and copies them otherwise.
+    pub fn keep(args: Args<'_>, received: Option<&SharedBytes>) -> OwnedArgs {
+        match received.and_then(|it| ArgsBatch::take_over(args, it)) {
+            Some(ArgsBatch { buffer, shared, ranges, .. }) => {
+                OwnedArgs { buffer, shared: shared.map(Box::new), ranges }
+            }
+            None => OwnedArgs::copy_of(args),
+        }
+    }
+
+    pub fn shared(&self) -> Option<&SharedBytes> {
+        self.shared.as_deref()
+    }
+
     pub fn push(&mut self, word: &[u8]) {
+        debug_assert!(self.shared.is_none());
         let start = self.buffer.len() as u32;
         self.buffer.extend_from_slice(word);
         self.ranges.push(ArgRange { start, len: word.len() as u32 });
     }
 
     pub fn clear(&mut self) {
+        self.shared = None;
         self.buffer.clear();
         self.ranges.clear();
     }
 
+    #[inline]
     pub fn as_args(&self) -> Args<'_> {
-        Args { buffer: &self.buffer, ranges: &self.ranges }
+        Args { buffer: self.shared().map_or(&self.buffer[..], |it| &it[..]), ranges: &self.ranges }
     }
 
     pub fn memory_bytes(&self) -> usize {
         alloc_size(self.buffer.capacity())
+            + self.shared().map_or(0, SharedBytes::memory_bytes)
             + alloc_size(self.ranges.capacity() * size_of::<ArgRange>())
     }
 
     pub fn bytes(&self) -> usize {
-        self.buffer.len() + self.ranges.len() * size_of::<ArgRange>()
+        self.as_args().buffer.len() + self.ranges.len() * size_of::<ArgRange>()
     }
 }
 

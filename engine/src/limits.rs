@@ -13,6 +13,9 @@ pub const DATABASES_MAX: usize = 1 << 16;
 /// (1,000 SETs of 64 bytes are about 100 KiB), yet negligible for sixteen shards.
 pub(crate) const EFFECT_BUFFER_KEPT_BYTES_MAX: usize = 256 * 1024;
 
+/// The room behind joined effects, for their entry's header and the reply of their command.
+pub(crate) const JOINED_SPARE_BYTES: usize = 4096;
+
 /// Longest string embedded in its key's allocation. Embedding saves an allocation; for longer
 /// values, updating without moving the key matters more.
 pub(crate) const EMBEDDED_STRING_BYTES_MAX: usize = 192;

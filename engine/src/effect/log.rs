@@ -64,6 +64,16 @@ impl EffectLog {
         &self.bytes
     }
 
+    /// Copies the shared strings into the buffer. Spare room lets a header and a reply be added
+    /// without another copy.
+    pub fn join(&mut self) {
+        if self.bytes.has_inserts() {
+            let mut buffer = Vec::with_capacity(self.len() + crate::limits::JOINED_SPARE_BYTES);
+            self.take().parts().for_each(|part| buffer.extend_from_slice(part));
+            self.bytes = buffer.into();
+        }
+    }
+
     /// A position for [`EffectLog::since`].
     pub(crate) fn mark(&self) -> usize {
         self.bytes.buffer.len()

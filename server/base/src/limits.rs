@@ -491,6 +491,10 @@ pub const MEMBER_ENTRY: EntryLimits = EntryLimits {
     can_spare: Some(|_| true),
 };
 
+/// The longest wait for `maxrate` between two commands that have arrived together. The libraries
+/// that repeat a pipeline have timeouts of 3 s or more.
+pub const PIPELINE_DELAY_NS_MAX: u64 = 1_000_000_000;
+
 /// Chunk size of a checkpoint transfer. The next chunk follows once the peer has written this one.
 pub const TRANSFER_PIECE_BYTES: usize = 256 << 10;
 
@@ -588,6 +592,9 @@ pub const SCRIPT_LOG_LINES_PER_S_MAX: u32 = 1_000;
 /// quarter of an element each. Up to `LARGE_WORDS_MIN` arguments the check is skipped.
 pub(crate) const LARGE_WORDS_FACTOR: usize = 4;
 pub const LARGE_WORDS_MIN: usize = 64;
+
+/// A write is large from this multiple of `shared_bytes_min` on: 32 MiB, whose copy takes 20 ms.
+pub(crate) const LARGE_VALUE_FACTOR: usize = 1024;
 
 /// Divides `large-command-elements` to give the watches or subscriptions added or removed per turn:
 /// 2,000 at about 1 µs each.

@@ -61,3 +61,26 @@ fn a_large_value_activates_all_cores_of_each_node_while_it_arrives() {
     cluster.await_equal().unwrap();
     (0..3).for_each(|node| cluster.await_reply(node, "INFO server", "active_cores:2").unwrap());
 }
+
+#[test]
+fn long_writes_run_on_a_thread_in_the_order_of_their_pipeline() {
+    let flags = ["--election-timeout-ms", "3000", "--shards", "2", "--cores", "2"];
+    let mut cluster = Cluster::start_with(3, &flags).unwrap();
+    let leader = cluster.leader().unwrap();
+    let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
+    let value = "v".repeat(32 << 20);
+    // One of the two keys belongs to another core than the client does.
+    for key in ["a", "b"] {
+        let pipeline = [encode(&["SET", key, &value]), encode(&["APPEND", key, "end"])];
+        client.send_raw(&pipeline.concat()).unwrap();
+        assert_eq!([(); 2].map(|()| client.read().unwrap().flat()), ["OK", "33554435"]);
+    }
+    let info = client.run("INFO stats").unwrap().flat();
+    let count = info.lines().find_map(|line| line.strip_prefix("large_commands:")).unwrap();
+    assert!(count.trim().parse::<u64>().unwrap() >= 2, "{count}");
+    cluster.await_equal().unwrap();
+    cluster.kill(leader).unwrap();
+    for key in ["a", "b"] {
+        assert_eq!(cluster.ask(&format!("GETRANGE {key} -4 -1")).unwrap().flat(), "vend");
+    }
+}

@@ -20,7 +20,7 @@ use engine::settings::Settings;
 use replication::ids::Index;
 
 use super::exchange::RestoreBatch;
-use crate::limits::{LARGE_WORDS_FACTOR, LARGE_WORDS_MIN};
+use crate::limits::{LARGE_VALUE_FACTOR, LARGE_WORDS_FACTOR, LARGE_WORDS_MIN};
 
 #[derive(Debug)]
 pub enum LargeWork {
@@ -155,23 +155,42 @@ pub struct LargeCommand {
     pub elements_max: usize,
     /// If keys are observed: the client, whether its reads are tracked, and the wanted events.
     pub observer: Option<(Client, bool, Classes)>,
+    /// Whether the effects must end up in one buffer, as the entry of a Raft group must.
+    pub joins_effects: bool,
     pub rng: Rng,
     pub reply: Vec<u8>,
     /// The result of MIGRATE, in place of a reply.
     pub packed: Option<Result<RestoreBatch, CommandError>>,
 }
 
-/// Whether a command is large without an attempt to run it.
-pub fn has_many_words(spec: &CommandSpec, args: Args<'_>, elements_max: usize) -> bool {
+/// Whether a command is large without an attempt to run it: it has very many arguments, or writes
+/// very long ones.
+pub fn has_large_words(
+    spec: &CommandSpec,
+    args: Args<'_>,
+    elements_max: usize,
+    settings: &Settings,
+) -> bool {
     let args_max = elements_max.saturating_mul(LARGE_WORDS_FACTOR).max(LARGE_WORDS_MIN);
-    args.len() > args_max && !spec.has(BLOCKING)
+    let writes_much =
+        spec.has(WRITE) && args.span_bytes() / LARGE_VALUE_FACTOR >= settings.shared_bytes_min;
+    (args.len() > args_max || writes_much && elements_max < usize::MAX) && !spec.has(BLOCKING)
 }
 
 impl LargeCommand {
     fn run(&mut self) {
+        self.shards.received = self.words.shared().cloned();
+        self.call_handler();
+        self.shards.received = None;
+        if self.joins_effects {
+            self.shards.held_mut().for_each(|shard| shard.effects.join());
+        }
+    }
+
+    fn call_handler(&mut self) {
         let LargeCommand { spec, db, now_ms, .. } = *self;
         let args = self.words.as_args();
-        let is_first_attempt = has_many_words(spec, args, self.elements_max)
+        let is_first_attempt = has_large_words(spec, args, self.elements_max, &self.settings)
             || self.shards.may_have_cold_values
                 && self.shards.needed_entries(db, spec, args, |_| {})
                     >= engine::tier::Residency::Cold;

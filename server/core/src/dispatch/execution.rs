@@ -6,7 +6,7 @@
 
 use base::acl::check::Request;
 use base::limits::LARGE_WORDS_MIN;
-use base::machine::large::has_many_words;
+use base::machine::large::has_large_words;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Call, Run, ServerCommand, WorkBound};
 use engine::command::events::{Observation, Observed, streams};
@@ -341,7 +341,9 @@ impl Core {
             large @ 1.. if !self.context.lifecycle.is_draining() => large - 1,
             _ => usize::MAX,
         };
-        if args.len() > LARGE_WORDS_MIN && has_many_words(spec, args, elements_max) {
+        if (args.len() > LARGE_WORDS_MIN || self.store.shards.received.is_some())
+            && has_large_words(spec, args, elements_max, &self.context.settings)
+        {
             let is_refused = role::reject_on_standby(self, spec, args, &mut reply);
             return if is_refused { Outcome::Rejected } else { Outcome::Large };
         }

@@ -56,17 +56,11 @@ impl Invocation {
         context: &Context,
         connection: &Connection,
         spec: &'static CommandSpec,
-        args: Args<'_>,
+        args: OwnedArgs,
     ) -> Invocation {
         let client = (client_at(context.id, connection.id), connection.listening.tracks_reads);
         let visible_keys = visible_keys(connection, spec, connection.db);
-        Invocation {
-            spec,
-            args: OwnedArgs::copy_of(args),
-            caller: Caller::of(connection),
-            client,
-            visible_keys,
-        }
+        Invocation { spec, args, caller: Caller::of(connection), client, visible_keys }
     }
 }
 
@@ -236,10 +230,9 @@ fn new_job(
 
 /// Sends a job that has its shards to a worker thread.
 pub(crate) fn start(core: &mut Core, mut long_job: LongJob) {
-    let (spec, args) = (long_job.spec, long_job.command.as_args());
+    let (spec, args) = (long_job.spec, long_job.command.clone());
     let (command, connection) = match long_job.work {
         JobKind::Forwarded { from, head } => {
-            let args = long_job.command.clone();
             let client = (client_at(from, head.conn), head.is_tracked);
             (
                 Some(Invocation {
@@ -315,6 +308,7 @@ pub(crate) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
         elements_max: core.context.config.large.command_elements.wrapping_sub(1),
         observer: (core.pubsub.observes_keys)
             .then(|| (client, is_tracked, core.pubsub.wanted_classes())),
+        joins_effects: core.replication.replicas.is_grouped() && !long_job.has_slices(),
         rng: Rng::new(core.context.rng.next_u64()),
         reply: Vec::new(),
         packed: None,

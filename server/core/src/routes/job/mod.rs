@@ -223,7 +223,7 @@ impl Core {
             work: JobKind::Script,
             conn,
             spec,
-            command: OwnedArgs::copy_of(args),
+            command: OwnedArgs::keep(args, self.store.shards.received.as_ref()),
             job,
             hand: ShardHold::Empty,
             epoch: self.replication.leadership.epoch(),

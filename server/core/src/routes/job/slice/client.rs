@@ -180,7 +180,7 @@ impl JobClient<'_> {
                 &core.context,
                 connection,
                 spec,
-                args,
+                engine::args::OwnedArgs::copy_of(args),
             )))),
             None => Err(Halt::restart()),
         }
