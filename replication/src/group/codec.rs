@@ -114,8 +114,7 @@ fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 /// `None` if the input has anything but the fields of appends, heartbeats and their confirmations.
 fn decode_common_fields(mut bytes: &[u8], message: &mut Message) -> Option<()> {
     while !bytes.is_empty() {
-        let tag = take_varint(&mut bytes)?;
-        let value = take_varint(&mut bytes)?;
+        let (tag, value) = take_field(&mut bytes)?;
         match (tag >> 3, tag & 7) {
             (1, VARINT) => message.msg_type = MessageType::from_i32(value.try_into().ok()?)?,
             (2, VARINT) => message.to = value,
@@ -136,8 +135,7 @@ fn decode_common_fields(mut bytes: &[u8], message: &mut Message) -> Option<()> {
 fn decode_entry(mut bytes: &[u8]) -> Option<Entry> {
     let mut entry = Entry::default();
     while !bytes.is_empty() {
-        let tag = take_varint(&mut bytes)?;
-        let value = take_varint(&mut bytes)?;
+        let (tag, value) = take_field(&mut bytes)?;
         match (tag >> 3, tag & 7) {
             (1, VARINT) => entry.entry_type = EntryType::from_i32(value.try_into().ok()?)?,
             (2, VARINT) => entry.term = value,
@@ -151,6 +149,18 @@ fn decode_entry(mut bytes: &[u8]) -> Option<Entry> {
 
 fn take<'a>(bytes: &mut &'a [u8], length: u64) -> Option<&'a [u8]> {
     bytes.split_off(..usize::try_from(length).ok()?)
+}
+
+/// A field's tag, and its value or length. In most fields each has one byte.
+#[inline(always)]
+fn take_field(bytes: &mut &[u8]) -> Option<(u64, u64)> {
+    match bytes.split_first_chunk() {
+        Some((&[tag, value], rest)) if tag | value < 0x80 => {
+            *bytes = rest;
+            Some((tag.into(), value.into()))
+        }
+        _ => Some((take_varint(bytes)?, take_varint(bytes)?)),
+    }
 }
 
 /// `None` also for a number of more than 63 bits.

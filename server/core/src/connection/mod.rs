@@ -446,7 +446,10 @@ impl Connection {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let queued: usize = self.open_transactions().map(Transaction::memory_bytes).sum();
+        let queued: usize = match self.transaction.is_some() || self.replays_own() {
+            true => self.open_transactions().map(Transaction::memory_bytes).sum(),
+            false => 0,
+        };
         let subscribed =
             self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.memory_bytes());
         let proxied = self.tunnel.as_ref().map_or(0, |tunnel| tunnel.memory_bytes());

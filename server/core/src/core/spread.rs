@@ -16,7 +16,6 @@ use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::failover::lead::IN_DOUBT;
 use crate::mesh::cuts::{CutMessage, DeclineReason, Step};
-use crate::mesh::message::Message;
 use crate::mesh::routing::forward::Answers;
 use crate::mesh::spread::{LocalLeadState, SpreadMessage};
 use crate::replica::leadership::Mode;
@@ -181,7 +180,7 @@ fn end_leadership(core: &mut Core, shard: u16) {
                     context.count_error(IN_DOUBT.as_bytes());
                     errors.push(conn, ticket, (text.as_bytes(), None));
                 }
-                context.outbox.send(to, Message::Answers(errors));
+                context.outbox.send_answers(to, errors);
             }
             Waiter::Trip { core: to, id } => {
                 context.send_spread_update(to, SpreadMessage::InDoubt { trip: id })

@@ -457,7 +457,10 @@ impl Core {
             Message::Split(message) => split::on_step(self, *message),
             Message::Reassignment(message) => reassignment::on_message(self, *message),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
-            Message::Answers(answers) => self.on_answers(answers),
+            Message::Answers(answers, spare) => {
+                spare.into_iter().for_each(|batch| self.context.outbox.keep_commands(batch));
+                self.on_answers(answers)
+            }
             Message::OrderCheck(check) => self.on_order_check(check),
             Message::OrderConfirmed(check) => self.on_order_confirmed(check),
             Message::Delegations(delegations) => self.on_delegations(delegations),

@@ -47,8 +47,9 @@ pub enum Message {
     ClientMove(MoveMessage),
     /// Run commands on the receiver's shards and answer each under its ticket.
     Run(Box<forward::ForwardedCommands>),
-    /// Replies to forwarded commands, released and ready to send.
-    Answers(Box<forward::Answers>),
+    /// Replies to forwarded commands, released and ready to send. An empty batch travels back
+    /// with them, so that a core that only forwards need not allocate any.
+    Answers(Box<forward::Answers>, Option<Box<forward::ForwardedCommands>>),
     /// Is answered by `OrderConfirmed` once the commands that were forwarded before it have run.
     OrderCheck(forward::OrderCheck),
     OrderConfirmed(forward::OrderCheck),

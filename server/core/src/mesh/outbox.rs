@@ -67,6 +67,11 @@ impl Outbox {
         self.add_to_parcel(to, message);
     }
 
+    pub(crate) fn send_answers(&mut self, to: u16, answers: Box<Answers>) {
+        let spare = self.spare_commands.pop();
+        self.send(to, Message::Answers(answers, spare));
+    }
+
     pub(crate) fn add_command(
         &mut self,
         to: u16,
@@ -209,7 +214,8 @@ impl Outbox {
             self.add_to_parcel(to, Message::Delegations(delegations));
         }
         if let Some(answers) = self.by_core[core].answers.take() {
-            self.add_to_parcel(to, Message::Answers(answers));
+            let spare = self.spare_commands.pop();
+            self.add_to_parcel(to, Message::Answers(answers, spare));
         }
         if !self.by_core[core].reports.is_empty() {
             let reports = std::mem::take(&mut self.by_core[core].reports);

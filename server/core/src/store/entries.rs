@@ -157,9 +157,7 @@ impl Store {
         for waiter in self.told.drain(..) {
             match waiter {
                 Waiter::Connection(conn) => self.released_clients.push(conn),
-                Waiter::Answers { core, answers } => {
-                    context.outbox.send(core, Message::Answers(answers))
-                }
+                Waiter::Answers { core, answers } => context.outbox.send_answers(core, answers),
                 Waiter::Parts { core, replies } => {
                     context.outbox.send(core, Message::PartReplies(replies))
                 }

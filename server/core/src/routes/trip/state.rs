@@ -13,7 +13,6 @@ use base::placement::ShardSet;
 use crate::clients::Clients;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::mesh::message::Message;
 use crate::mesh::routing::forward::Answers;
 
 /// The trips that this core started.
@@ -194,7 +193,7 @@ pub(crate) struct UnreleasedTrip {
 impl UnreleasedTrip {
     pub(crate) fn send_replies(self, context: &mut Context, clients: &mut Clients) {
         for (core, answers) in self.remote_replies {
-            context.outbox.send(core, Message::Answers(answers));
+            context.outbox.send_answers(core, answers);
         }
         for (conn, ticket) in self.held_replies {
             if let Some(connection) = clients.connections.get_mut(conn) {
