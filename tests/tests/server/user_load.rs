@@ -53,7 +53,10 @@ fn maxclients_refuses_a_login_until_a_place_is_free() {
         let mut admin = server.client().unwrap();
         converse(&mut admin, "ACL SETUSER u on >p +@all maxclients=2 => OK");
         assert!(admin.run("ACL GETUSER u").unwrap().flat().ends_with(" maxclients 2"));
-        assert!(admin.run("ACL SETUSER u maxclients=-1").unwrap().flat().contains("A limit is"));
+        for rules in ["maxclients=-1", "maxrate 100"] {
+            let refusal = admin.run(&format!("ACL SETUSER u {rules}")).unwrap().flat();
+            assert!(refusal.contains("Write maxclients=N or maxrate=N"), "{refusal}");
+        }
         let [mut first, second] = ["u", "u"].map(|user| log_in(server, user));
         let mut third = server.client().unwrap();
         converse(&mut third, &format!("HELLO 2 AUTH u p => {FULL}; ACL WHOAMI => default"));
@@ -91,6 +94,21 @@ fn maxrate_delays_the_connections_of_a_user_together_and_keeps_their_order() {
         }
         assert!(began.elapsed() >= Duration::from_millis(500));
     });
+}
+
+/// The other connections have booked the next minutes when the pipeline's second command asks.
+#[test]
+fn a_pipeline_that_has_begun_does_not_queue_behind_other_connections() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(directory.path(), &["--cores", "1"]).unwrap();
+    let mut admin = server.client().unwrap();
+    converse(&mut admin, "ACL SETUSER u on >p ~* +@all maxrate=1 => OK");
+    let mut clients = Vec::from_iter((0..200).map(|_| log_in(&server, "u")));
+    clients[0].send_raw(&encode(&["INCR", "a"]).repeat(5)).unwrap();
+    hear(&mut clients[0], "1");
+    clients[1..].iter_mut().for_each(|client| client.send(&["INCR", "b"]).unwrap());
+    (2..=5).for_each(|count| hear(&mut clients[0], &count.to_string()));
+    assert!(admin.run("GET b").unwrap().flat().parse().unwrap_or(0) < 199);
 }
 
 #[test]

@@ -25,7 +25,8 @@ pub(crate) const NO_SUCH_METHOD: Why =
     "A user has login=password, login=certificate, login=jwt:ISSUER[:SUBJECTS] or login=iam";
 pub(crate) const TAKES_NO_PASSWORD: Why =
     "This user does not log in by password. Give the rule login=password first";
-pub(crate) const NO_LIMIT: Why = "A limit is a number up to 1000000000, or 0 for no limit";
+pub(crate) const NO_LIMIT: Why =
+    "Write maxclients=N or maxrate=N, with a number up to 1000000000, or 0 for no limit";
 pub(crate) const TOO_MANY: Why =
     "A user has at most 1024 passwords, selectors, or rules of one kind";
 

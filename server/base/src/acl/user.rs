@@ -175,6 +175,7 @@ impl User {
             lower if let Some(value) = lower.strip_prefix(b"maxrate=") => {
                 self.limits.rate_max = parse_limit(value)?
             }
+            b"maxclients" | b"maxrate" => return Err(NO_LIMIT),
             b"nopass" | [b'>' | b'#', ..] if !self.method.takes_password() => {
                 return Err(TAKES_NO_PASSWORD);
             }

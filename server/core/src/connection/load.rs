@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::limits::PIPELINE_DELAY_NS_MAX;
 use base::machine::accounts::Count;
 
 use super::Connection;
@@ -41,10 +42,16 @@ impl Connection {
 
     /// Books the current command, and those that have run in a batch with the previous one. Returns
     /// when the command may run.
+    ///
+    /// A pipeline that has begun is never held up for long. Its client would time out, and send the
+    /// commands again that have already run. The user's later pipelines wait longer instead.
     pub(crate) fn book_commands(&mut self, now_ns: u64) -> u64 {
         let count = self.replies.origin.count;
         let commands = count.saturating_sub(std::mem::replace(&mut self.meter.booked, count));
-        self.meter.account.book(commands, self.meter.limits.rate_max, now_ns)
+        let until_ns = self.meter.account.book(commands, self.meter.limits.rate_max, now_ns);
+        let has_begun =
+            std::mem::replace(&mut self.meter.booked_bytes_in, self.bytes_in) == self.bytes_in;
+        if has_begun { until_ns.min(now_ns + PIPELINE_DELAY_NS_MAX) } else { until_ns }
     }
 
     /// Exempts the current command from booking.

@@ -10,7 +10,7 @@ use base::machine::accounts::{Account, AccountId};
 
 use super::login::Login;
 
-/// It begins as Redis's error for `maxclients` does, which some libraries recognize.
+/// It begins as Redis's error for `maxclients` does.
 pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached for this user";
 
 #[derive(Debug, Default)]
@@ -25,6 +25,8 @@ pub(crate) struct Meter {
     pub(super) reported: [u64; 3],
     /// The commands that need no more booking.
     pub(super) booked: u64,
+    /// The bytes that had been received at the last booking.
+    pub(crate) booked_bytes_in: u64,
 }
 
 impl Meter {

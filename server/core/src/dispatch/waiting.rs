@@ -142,6 +142,10 @@ impl Core {
 
     /// Whether a client resumes now, or in a later turn. `None`: it waits for an event of its own.
     fn may_resume(&self, connection: &mut Connection) -> Option<bool> {
+        // What has arrived during a delay belongs to the delayed pipeline.
+        if matches!(connection.waiting, Waiting::Rate { .. }) {
+            connection.meter.booked_bytes_in = connection.bytes_in;
+        }
         Some(match connection.waiting {
             Waiting::Login { until_ns, .. } if self.context.now.mono_ns < until_ns => return None,
             Waiting::Rate { until_ns, rate, .. }

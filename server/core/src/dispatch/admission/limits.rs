@@ -19,9 +19,11 @@ impl Core {
     #[cold]
     pub(super) fn is_within_limits(&mut self, connection: &mut Connection, args: Args<'_>) -> bool {
         // A replay has passed before. Others must be able to log in while `default` is at a limit.
+        // CLIENT SETINFO is part of a library's login.
         if connection.replays_own()
             || self.context.auth.is_unauthenticated(connection)
             || find(args.at(0)).is_some_and(|spec| spec.has(NO_AUTH))
+            || args.len() == 4 && args.is(0, "client") && args.is(1, "setinfo")
         {
             connection.skip_booking();
             return true;
