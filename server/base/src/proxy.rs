@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use proxy_header::{Error, ParseConfig, ProxyHeader};
 
 pub const SETTING: &str = "proxy-protocol-from";
+pub const UNEXPECTED_HEADER: &str = "a PROXY header from an address outside proxy-protocol-from";
 
 /// Addresses take up to 232 bytes. The rest is for extensions, which are skipped.
 pub const HEADER_BYTES_MAX: usize = 4096;
@@ -34,8 +35,8 @@ impl ProxyNetworks {
     /// Parses addresses and networks in CIDR notation, separated by spaces or commas.
     pub fn parse(text: &str) -> Result<ProxyNetworks, String> {
         let parse = |word: &str| {
-            let address = || word.parse().map(|it: IpAddr| it.to_canonical().into());
-            let network = word.parse::<IpNet>().or_else(|_| address());
+            let network = word.parse().or_else(|_| word.parse::<IpAddr>().map(IpNet::from));
+            let network = network.map(to_canonical);
             network.map_err(|_| format!("'{word}' is no address, and no network like 10.0.0.0/24"))
         };
         let words = text.split([' ', ',']).filter(|word| !word.is_empty());
@@ -53,6 +54,15 @@ impl ProxyNetworks {
     }
 }
 
+/// A network of IPv4-mapped addresses becomes one of IPv4, as the address of each peer does.
+fn to_canonical(network: IpNet) -> IpNet {
+    let mapped = network.prefix_len().checked_sub(96).zip(match network.addr() {
+        IpAddr::V6(address) => address.to_ipv4_mapped(),
+        IpAddr::V4(_) => None,
+    });
+    mapped.map_or(network, |(len, address)| IpNet::new_assert(address.into(), len))
+}
+
 impl fmt::Display for ProxyNetworks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&Vec::from_iter(self.0.iter().map(IpNet::to_string)).join(" "))
@@ -60,6 +70,11 @@ impl fmt::Display for ProxyNetworks {
 }
 
 impl Header {
+    /// Whether a connection's first bytes are those of a header, of either version.
+    pub fn begins(bytes: &[u8]) -> bool {
+        bytes.starts_with(b"PROXY ") || bytes.starts_with(b"\r\n\r\n\0")
+    }
+
     /// Reads the bytes that `proxy` has sent so far. A header without an address, as of a health
     /// check, stands for the proxy itself.
     pub fn parse(bytes: &[u8], proxy: SocketAddr) -> Header {
@@ -130,6 +145,8 @@ mod tests {
         for peer in ["10.2.0.1:1", "127.0.0.2:1", "127.0.0.1:0", "[::1]:1"] {
             assert!(!networks.contains(address(peer)), "{peer}");
         }
+        let mapped = ProxyNetworks::parse("::ffff:10.1.0.0/112 ::ffff:10.2.0.1").unwrap();
+        assert_eq!(mapped.to_string(), "10.1.0.0/16 10.2.0.1/32");
         assert!(ProxyNetworks::parse("balancer").is_err());
     }
 }

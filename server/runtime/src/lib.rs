@@ -20,7 +20,7 @@
 //!   woken. `stand_in`: how another core runs its turn instead.
 //! - [`turn_marks`]: the current turn of each core, for a watching thread.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
-//! - [`proxy`], [`tls`]: layers between driver and machine.
+//! - [`proxy`], [`tls`]: layers between driver and machine. `layer`: what they share.
 //! - [`logging`]: log lines, which can be lost.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
 //!   [`newest`]: detection of lost segments. [`disk`]: blocking reads at start, locks.
@@ -52,6 +52,7 @@ pub mod file;
 pub mod growth;
 pub mod host;
 pub mod jobs;
+mod layer;
 pub mod limits;
 mod listeners;
 mod load;

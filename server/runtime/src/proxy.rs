@@ -11,12 +11,9 @@ use std::sync::Arc;
 use base::machine::io::{ConnId, Input, Machine, Now, Output, Port};
 use base::machine::line_rate::LineRate;
 use base::machine::node::Node;
-use base::placement::ActiveCores;
 use base::proxy::Header;
-use replication::link::channel::Channel;
 
-use crate::driver::Drives;
-use crate::file::{Done, Operation};
+use crate::layer::{forward_log, forward_to_machine};
 use crate::limits::PROXY_HEADER_TIMEOUT_NS;
 
 const NO_HEADER: &str = "its address is in proxy-protocol-from, but it sent no PROXY header";
@@ -142,9 +139,7 @@ impl<M: Machine> ProxyLayer<M> {
 }
 
 impl<M: Machine> Machine for ProxyLayer<M> {
-    type Message = M::Message;
-    type LogDone = M::LogDone;
-    type LogOperation = M::LogOperation;
+    forward_to_machine!();
 
     #[inline]
     fn begin_turn(&mut self, now: Now, mesh_waiting: &[u32]) {
@@ -180,70 +175,12 @@ impl<M: Machine> Machine for ProxyLayer<M> {
         self.machine.awaits_long_word(conn)
     }
 
-    fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
-        self.machine.lend_buffer(conn)
-    }
-
     fn on_client_moved(&mut self, conn: ConnId, client_id: u64) {
         self.machine.on_client_moved(conn, client_id);
     }
-
-    fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
-        self.machine.on_certified(conn, names);
-    }
-
-    fn on_secured(&mut self, conn: ConnId, channel: Channel) {
-        self.machine.on_secured(conn, channel);
-    }
-
-    #[inline]
-    fn awaited_poll_ns(&self) -> u64 {
-        self.machine.awaited_poll_ns()
-    }
-
-    #[inline]
-    fn next_request_due_ns(&self) -> Option<u64> {
-        self.machine.next_request_due_ns()
-    }
-
-    fn cores_for_clients(&self) -> Option<ActiveCores> {
-        self.machine.cores_for_clients()
-    }
-
-    #[inline]
-    fn is_light(&self, message: &M::Message) -> bool {
-        self.machine.is_light(message)
-    }
-
-    fn on_thread_changed(&mut self, core: u16) {
-        self.machine.on_thread_changed(core);
-    }
-
-    #[inline]
-    fn has_blocked_clients(&self) -> bool {
-        self.machine.has_blocked_clients()
-    }
 }
 
-impl<M: Drives> Drives for ProxyLayer<M> {
-    type Buffer = M::Buffer;
-
-    fn into_operation(operation: M::LogOperation) -> Operation<M::Buffer> {
-        M::into_operation(operation)
-    }
-
-    fn from_done(done: Done<M::Buffer>) -> M::LogDone {
-        M::from_done(done)
-    }
-
-    fn log_buffers(&self) -> Vec<&[u8]> {
-        self.machine.log_buffers()
-    }
-
-    fn log_segment(&self) -> Option<u64> {
-        self.machine.log_segment()
-    }
-}
+forward_log!(ProxyLayer);
 
 #[cfg(test)]
 mod tests;

@@ -53,9 +53,13 @@ fn only_a_listed_proxy_names_an_address_and_it_must_do_so() {
     assert_eq!(ask(b""), "");
     assert!(server.await_line("sent no PROXY header", Duration::from_secs(60)).is_some());
 
+    for header in [REMOTE, &binary] {
+        let mut unlisted = server.client().unwrap();
+        unlisted.send_raw(header).unwrap();
+        assert!(unlisted.read().unwrap().flat().contains("outside proxy-protocol-from"));
+        assert!(unlisted.read().is_err());
+    }
     let mut direct = server.client().unwrap();
-    direct.send_raw(REMOTE).unwrap();
-    assert!(direct.read().unwrap().flat().starts_with("ERR unknown command 'PROXY'"));
     converse(&mut direct, "AUTH p => OK");
     let refusal = direct.run("CONFIG SET proxy-protocol-from 127.0.0.0/8").unwrap().flat();
     assert!(refusal.contains("includes this client's address"), "{refusal}");
@@ -92,8 +96,12 @@ fn header_precedes_the_tls_handshake() {
     let directory = tempfile::tempdir().unwrap();
     let flags = ca.server_flags(port.number, "--cores 2 --proxy-protocol-from 127.0.0.2");
     let flags = Vec::from_iter(flags.iter().map(String::as_str).chain(["--requirepass", "p"]));
-    let _server = Server::start(directory.path(), &flags).unwrap();
-    let socket = from_proxy(SocketAddr::from(([127, 0, 0, 1], port.number)), REMOTE);
+    let server = Server::start(directory.path(), &flags).unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], port.number));
+    let mut unlisted = TcpStream::connect(address).unwrap();
+    unlisted.write_all(REMOTE).unwrap();
+    assert!(server.await_line("outside proxy-protocol-from", Duration::from_secs(60)).is_some());
+    let socket = from_proxy(address, REMOTE);
     let stream = ca.connector("client").unwrap().secure(socket, "127.0.0.1").unwrap();
     let replies = exchange(stream, "AUTH p\r\nCLIENT INFO");
     assert!(replies.contains(" addr=192.0.2.1:7 "), "{replies}");

@@ -207,6 +207,10 @@ impl Parser {
         }
         let line = &buffer[..newline];
         let line = line.strip_suffix(b"\r").unwrap_or(line);
+        // Version 2 of that header has the line QUIT, whose OK would acknowledge the next command.
+        if line == b"\0" || line.starts_with(b"PROXY TCP") || line.starts_with(b"PROXY UNKNOWN") {
+            return Err(error(crate::proxy::UNEXPECTED_HEADER));
+        }
         let consumed = newline + 1;
         self.inline_words.clear();
         if !inline::split_words(line, &mut self.inline_words, &mut self.ranges) {

@@ -1,5 +1,8 @@
 use base::proxy::ProxyNetworks;
 
+use base::placement::ActiveCores;
+use replication::link::channel::Channel;
+
 use super::*;
 
 /// Records what reaches it.

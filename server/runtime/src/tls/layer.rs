@@ -9,14 +9,11 @@ use std::sync::Arc;
 
 use base::machine::io::{ConnId, Input, Machine, MovedClient, Now, OsError, Output, Port};
 use base::machine::line_rate::LineRate;
-use base::placement::ActiveCores;
-use replication::link::channel::Channel;
 
 use super::acceptor::{Acceptor, lock};
 use super::error::TlsError;
 use super::wire::{Admitted, Handshake, Wire};
-use crate::driver::Drives;
-use crate::file::{Done, Operation};
+use crate::layer::{forward_log, forward_to_machine};
 use crate::limits::{
     HANDSHAKE_BYTES_MAX, HANDSHAKES_BYTES_MAX, SEAL_AT_ONCE_BYTES_MAX, SEAL_TURN_BYTES_MAX,
 };
@@ -55,9 +52,7 @@ struct Handshakes {
 }
 
 impl<M: Machine> Machine for Layer<M> {
-    type Message = M::Message;
-    type LogDone = M::LogDone;
-    type LogOperation = M::LogOperation;
+    forward_to_machine!();
 
     fn begin_turn(&mut self, now: Now, mesh_waiting: &[u32]) {
         self.now_ns = now.mono_ns;
@@ -67,10 +62,6 @@ impl<M: Machine> Machine for Layer<M> {
 
     fn awaits_long_word(&mut self, conn: ConnId) -> bool {
         self.connections.get(conn).is_none() && self.machine.awaits_long_word(conn)
-    }
-
-    fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
-        self.machine.lend_buffer(conn)
     }
 
     fn on_end_ahead(&mut self, conn: ConnId) {
@@ -88,14 +79,6 @@ impl<M: Machine> Machine for Layer<M> {
             slots[index] = Some(tls_conn);
         }
         self.machine.on_client_moved(conn, client_id);
-    }
-
-    fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
-        self.machine.on_certified(conn, names);
-    }
-
-    fn on_secured(&mut self, conn: ConnId, channel: Channel) {
-        self.machine.on_secured(conn, channel);
     }
 
     fn on_input(&mut self, input: Input<'_, M::Message, M::LogDone>) {
@@ -118,34 +101,6 @@ impl<M: Machine> Machine for Layer<M> {
             },
             input => self.machine.on_input(input),
         }
-    }
-
-    #[inline]
-    fn awaited_poll_ns(&self) -> u64 {
-        self.machine.awaited_poll_ns()
-    }
-
-    #[inline]
-    fn next_request_due_ns(&self) -> Option<u64> {
-        self.machine.next_request_due_ns()
-    }
-
-    fn cores_for_clients(&self) -> Option<ActiveCores> {
-        self.machine.cores_for_clients()
-    }
-
-    #[inline]
-    fn is_light(&self, message: &M::Message) -> bool {
-        self.machine.is_light(message)
-    }
-
-    fn on_thread_changed(&mut self, core: u16) {
-        self.machine.on_thread_changed(core);
-    }
-
-    #[inline]
-    fn has_blocked_clients(&self) -> bool {
-        self.machine.has_blocked_clients()
     }
 
     fn end_turn(&mut self, outputs: &mut Outputs<M>) -> Option<u64> {
@@ -440,22 +395,4 @@ impl Handshakes {
     }
 }
 
-impl<M: Drives> Drives for Layer<M> {
-    type Buffer = M::Buffer;
-
-    fn into_operation(operation: M::LogOperation) -> Operation<M::Buffer> {
-        M::into_operation(operation)
-    }
-
-    fn from_done(done: Done<M::Buffer>) -> M::LogDone {
-        M::from_done(done)
-    }
-
-    fn log_buffers(&self) -> Vec<&[u8]> {
-        self.machine.log_buffers()
-    }
-
-    fn log_segment(&self) -> Option<u64> {
-        self.machine.log_segment()
-    }
-}
+forward_log!(Layer);

@@ -12,15 +12,13 @@ use std::sync::Arc;
 use base::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
 use base::machine::line_rate::LineRate;
 use base::machine::tls::HELLO_BEGIN;
-use base::placement::ActiveCores;
 use replication::link::channel::{Binding, Channel};
 
 use super::error::TlsError;
 use super::node_trust::Rules;
 use super::nodes::{NodeTls, Parked};
 use super::wire::Wire;
-use crate::driver::Drives;
-use crate::file::{Done, Operation};
+use crate::layer::{forward_log, forward_to_machine};
 use crate::limits::{
     HANDSHAKE_BYTES_MAX, NODE_HANDSHAKE_STEPS_MAX, SEAL_AT_ONCE_BYTES_MAX, SEAL_TURN_BYTES_MAX,
 };
@@ -73,9 +71,7 @@ struct Handshake {
 }
 
 impl<M: Machine> Machine for NodeLayer<M> {
-    type Message = M::Message;
-    type LogDone = M::LogDone;
-    type LogOperation = M::LogOperation;
+    forward_to_machine!();
 
     #[inline]
     fn begin_turn(&mut self, now: Now, mesh_waiting: &[u32]) {
@@ -87,24 +83,12 @@ impl<M: Machine> Machine for NodeLayer<M> {
         find_peer_conn(&mut self.peer_conns, conn).is_none() && self.machine.awaits_long_word(conn)
     }
 
-    fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
-        self.machine.lend_buffer(conn)
-    }
-
     fn on_end_ahead(&mut self, conn: ConnId) {
         self.machine.on_end_ahead(conn);
     }
 
     fn on_client_moved(&mut self, conn: ConnId, client_id: u64) {
         self.machine.on_client_moved(conn, client_id);
-    }
-
-    fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
-        self.machine.on_certified(conn, names);
-    }
-
-    fn on_secured(&mut self, conn: ConnId, channel: Channel) {
-        self.machine.on_secured(conn, channel);
     }
 
     #[inline]
@@ -121,34 +105,6 @@ impl<M: Machine> Machine for NodeLayer<M> {
             _ => false,
         };
         if is_peer_input { self.on_peer_input(input) } else { self.machine.on_input(input) }
-    }
-
-    #[inline]
-    fn awaited_poll_ns(&self) -> u64 {
-        self.machine.awaited_poll_ns()
-    }
-
-    #[inline]
-    fn next_request_due_ns(&self) -> Option<u64> {
-        self.machine.next_request_due_ns()
-    }
-
-    fn cores_for_clients(&self) -> Option<ActiveCores> {
-        self.machine.cores_for_clients()
-    }
-
-    #[inline]
-    fn is_light(&self, message: &M::Message) -> bool {
-        self.machine.is_light(message)
-    }
-
-    fn on_thread_changed(&mut self, core: u16) {
-        self.machine.on_thread_changed(core);
-    }
-
-    #[inline]
-    fn has_blocked_clients(&self) -> bool {
-        self.machine.has_blocked_clients()
     }
 
     #[inline]
@@ -472,22 +428,4 @@ fn find_peer_conn(peer_conns: &mut [Option<Box<PeerConn>>], conn: ConnId) -> Opt
         .filter(|peer_conn| peer_conn.conn == conn)
 }
 
-impl<M: Drives> Drives for NodeLayer<M> {
-    type Buffer = M::Buffer;
-
-    fn into_operation(operation: M::LogOperation) -> Operation<M::Buffer> {
-        M::into_operation(operation)
-    }
-
-    fn from_done(done: Done<M::Buffer>) -> M::LogDone {
-        M::from_done(done)
-    }
-
-    fn log_buffers(&self) -> Vec<&[u8]> {
-        self.machine.log_buffers()
-    }
-
-    fn log_segment(&self) -> Option<u64> {
-        self.machine.log_segment()
-    }
-}
+forward_log!(NodeLayer);

@@ -4,6 +4,7 @@ use std::io::{BufRead, Write};
 use std::sync::Arc;
 
 use base::machine::tls::HELLO_BEGIN;
+use base::proxy::{Header, UNEXPECTED_HEADER};
 use replication::link::channel::Binding;
 use rustls::pki_types::CertificateDer;
 use rustls::{Connection, HandshakeKind, ServerConfig, ServerConnection};
@@ -59,7 +60,9 @@ impl Session {
         mut on_plain: impl FnMut(&[u8]),
     ) -> Result<(), TlsError> {
         if let (State::New, Some(first)) = (self.state, bytes.first()) {
-            if *first != HELLO_BEGIN[0] {
+            if Header::begins(bytes) {
+                return Err(TlsError(UNEXPECTED_HEADER.into()));
+            } else if *first != HELLO_BEGIN[0] {
                 self.state = State::Plain;
                 return Err(explain(&rustls::InvalidMessage::InvalidContentType.into(), "client"));
             }
