@@ -58,6 +58,7 @@ pub struct Archiver {
     /// All objects that `stored` no longer needs have been deleted.
     pub(crate) is_swept: bool,
     sweep: expiry::Sweep,
+    has_sweep_failed: bool,
     /// The last log object whose name was found taken.
     last_conflict: Option<u64>,
     pub(crate) split_positions: SplitPositions,
@@ -230,14 +231,15 @@ impl Archiver {
         let Some(stored) = &self.stored else { return Ok(false) };
         store.maintain(self.inspection.is_due)?;
         let inspects = self.inspection.is_due && !Fault::ArchiveUninspected.is_injected();
-        // A step does one or the other, so that the next upload waits for few requests.
-        if inspects {
-            return self.inspection.run(store, stored);
+        let needs_change = inspects && self.inspection.run(store, stored)?;
+        // A step does one or the other, so that the next upload waits for few requests. A failed
+        // sweep is repeated in each step, or the archive would be reported as healthy in between.
+        if !self.is_swept && (!inspects || self.has_sweep_failed) {
+            let swept = self.sweep.step(store, stored, input.unix_ms);
+            self.has_sweep_failed = swept.is_err();
+            self.is_swept = swept? == expiry::Swept::All;
         }
-        if !self.is_swept {
-            self.is_swept = self.sweep.step(store, stored, input.unix_ms)? == expiry::Swept::All;
-        }
-        Ok(false)
+        Ok(needs_change)
     }
 
     pub(crate) fn set_stored(&mut self, newest: Catalogue) {

@@ -274,7 +274,7 @@ fn credentials_come_from_each_source_without_a_fallback() {
     google.check(GOOGLE_TOKEN, list, Err(reached));
     google.site.write("federated", r#"{"type": "external_account"}"#);
     google.check("GOOGLE_APPLICATION_CREDENTIALS=federated", list, Err("external_account"));
-    google.check("GOOGLE_APPLICATION_CREDENTIALS=absent", list, Err("cannot read absent"));
+    google.check("GOOGLE_APPLICATION_CREDENTIALS=absent", list, Err("cannot read the file for"));
     google.site.write(".config/gcloud/application_default_credentials.json", &google_key("known"));
     google.check("", list, Err(reached));
     assert_eq!(google.site.mock.state().issued, [""; 0]);
@@ -285,7 +285,10 @@ fn credentials_come_from_each_source_without_a_fallback() {
         ("AZURE_STORAGE_CONNECTION_STRING=AccountName=account;AccountKey=a2V5".into(), reached),
         ("AZURE_STORAGE_KEY=hidden!".into(), "the credentials for Azure are invalid"),
         (format!("{AZURE_CLIENT} AZURE_FEDERATED_TOKEN_FILE=token"), reached),
-        (format!("{AZURE_CLIENT} AZURE_FEDERATED_TOKEN_FILE=absent"), "federated token file"),
+        (
+            format!("{AZURE_CLIENT} AZURE_FEDERATED_TOKEN_FILE=absent"),
+            "file for AZURE_FEDERATED_TOKEN_FILE",
+        ),
         (format!("{AZURE_CLIENT} AZURE_CLIENT_SECRET=hidden"), reached),
         (format!("{AZURE_CLIENT} AZURE_CLIENT_SECRET=wrong"), "invalid_client (HTTP 401)"),
         ("AZURE_CLIENT_SECRET=hidden".into(), "is set without AZURE_CLIENT_ID"),
@@ -314,6 +317,27 @@ fn refusals_name_their_cause_and_no_secret() {
     let (azure, archived) = (Store::mocked_azure(), ("GET", 409, "BlobArchived"));
     azure.site.mock.state().faults.push_back(archived);
     azure.check(AZURE_SAS, "import @/f --check", Err("moved to the archive tier"));
+    for (variable, scheme) in
+        [("GOOGLE_APPLICATION_CREDENTIALS", "gs"), ("AZURE_CREDENTIALS_FILE", "az")]
+    {
+        let list = format!("archive list {scheme}://bucket");
+        let said = azure.check(&format!("{variable}=pasted-key"), &list, Err(variable));
+        assert!(!said.contains("pasted-key"), "{said}");
+    }
+}
+
+#[test]
+fn deletion_that_azure_refuses_within_a_batch_names_the_right() {
+    let store = Store::mocked_azure();
+    let server = store.start("archive_status:ok");
+    store.site.mock.state().faults.extend([("DELETE", 403, ""); 10_000]);
+    let mut client = server.client().unwrap();
+    converse(&mut client, "CONFIG SET archive-window 100ms => OK; ARCHIVE BASE");
+    let began = Instant::now();
+    while !client.run("INFO archive").unwrap().flat().contains("the deletion is refused") {
+        assert!(began.elapsed() < Duration::from_secs(60), "no refusal was reported");
+        client.run("INCR n").unwrap();
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use super::Api;
 use super::transport::{Setback, Transport};
 use crate::archive::place::{Place, is_valid_name};
-use crate::archive::s3::read_text;
+use crate::archive::s3::environment::read_named_by;
 use crate::http::Url;
 
 /// These name a file of credentials, which comes before all other sources.
@@ -94,8 +94,8 @@ fn google_builder(endpoint: &str) -> Result<GoogleCloudStorageBuilder, String> {
             builder.with_base_url(parse_endpoint(endpoint)?.to_string().trim_end_matches('/'));
     }
     Ok(if let Some(path) = variable(GOOGLE_FILE_VARIABLE) {
-        // The crate's error would not name the file, and its read has no limit.
-        read_text(path.as_ref())?;
+        // The crate's error would repeat the value, and its read has no limit.
+        read_named_by(GOOGLE_FILE_VARIABLE, path.as_ref())?;
         builder.with_application_credentials(path)
     } else if let Some(key) = variable("GOOGLE_SERVICE_ACCOUNT_KEY") {
         builder.with_service_account_key(key)
@@ -109,7 +109,7 @@ fn google_builder(endpoint: &str) -> Result<GoogleCloudStorageBuilder, String> {
 impl AzureVariables {
     fn read() -> Result<AzureVariables, String> {
         if let Some(path) = variable(AZURE_FILE_VARIABLE) {
-            return Ok(AzureVariables::parse(&read_text(path.as_ref())?));
+            return Ok(AzureVariables::parse(&read_named_by(AZURE_FILE_VARIABLE, path.as_ref())?));
         }
         let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
         let names = names.filter(|name| name.starts_with("AZURE_"));
@@ -161,6 +161,9 @@ impl AzureVariables {
         }
         for (name, key, kind) in AZURE_SOURCES {
             let Some(value) = self.get(name) else { continue };
+            if name == TOKEN_FILE {
+                read_named_by(name, value.as_ref())?;
+            }
             let mut needed = ["AZURE_CLIENT_ID", "AZURE_TENANT_ID"].into_iter();
             return match needed.find(|it| ![KEY, SAS].contains(&name) && self.get(it).is_none()) {
                 Some(missing) => Err(format!("{name} is set without {missing}")),

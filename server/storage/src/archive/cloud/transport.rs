@@ -124,8 +124,13 @@ fn remedy(status: u16, code: &str) -> &'static str {
         (_, "NoSuchBucket") => "create the bucket",
         (_, "ContainerNotFound") => "create the container",
         (_, "AccessDenied") => "grant the role Storage Object User on the bucket",
-        (_, "AuthorizationPermissionMismatch") => "grant the role Storage Blob Data Contributor",
-        (_, "AuthorizationFailure") => "check the credentials, and the account's network rules",
+        (_, "AuthorizationPermissionMismatch") => {
+            "grant the role Storage Blob Data Contributor, or give the signature the permissions \
+             rwdl"
+        }
+        (_, "AuthorizationFailure") => {
+            "check the credentials, their expiry time, and the account's network rules"
+        }
         (401 | 403, _) => "check the credentials, and this machine's clock",
         (..500, "") => "check --archive-endpoint",
         _ => "",
@@ -173,9 +178,19 @@ impl Setback {
         }
         // The crate has failed to read a file, or to understand a successful reply.
         let cause = causes().last().unwrap_or(first).to_string();
+        // Azure answers a batch of deletions with success, and has each refusal inside.
+        if let Some(status) =
+            [401, 403].into_iter().find(|it| cause.ends_with(&format!("(code: {it})")))
+        {
+            let remedy = remedy(status, "AuthorizationPermissionMismatch");
+            let failure =
+                Failure::Lasting(format!("the deletion is refused (HTTP {status}): {remedy}"));
+            return Setback { status, code: String::new(), failure, doubts_credentials: true };
+        }
         let is_shown = |it: &char| it.is_ascii_graphic() || *it == ' ';
         // A parser's message quotes its input.
-        let cause: String = cause.chars().take_while(|it| is_shown(it) && *it != '"').collect();
+        let cause: String =
+            cause.chars().take_while(|it| is_shown(it) && !"\"[".contains(*it)).collect();
         let failure = Failure::Transient(format!("{:.200}", cause.trim()));
         Setback { doubts_credentials: true, ..failure.into() }
     }

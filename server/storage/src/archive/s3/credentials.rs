@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use jiff::Timestamp;
 
-use super::environment::{Environment, read_text};
+use super::environment::{Environment, read_named_by};
 use super::signature::{Keys, encode, encode_query};
 use crate::http::{Client, Reply, Request, Url};
 
@@ -111,7 +111,10 @@ impl Credentials {
             ("Version", "2011-06-15".into()),
             ("RoleArn", arn),
             ("RoleSessionName", session.unwrap_or("quoring".into())),
-            ("WebIdentityToken", read_text(token_file.as_ref())?),
+            (
+                "WebIdentityToken",
+                read_named_by("AWS_WEB_IDENTITY_TOKEN_FILE", token_file.as_ref())?,
+            ),
         ]);
         let default_endpoint = env.aws_endpoint("sts", &self.region);
         let url = Url::parse("the endpoint", env.endpoint("", "sts").unwrap_or(&default_endpoint))?;
@@ -146,7 +149,7 @@ fn container_url(env: &Environment) -> Result<Option<Url>, String> {
 
 fn from_container(client: &Client, env: &Environment, url: Url) -> Result<Keys, String> {
     let token = match env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
-        Some(file) => Some(read_text(file.as_ref())?),
+        Some(file) => Some(read_named_by("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file.as_ref())?),
         None => env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(String::from),
     };
     let mut request = Request::local("GET", url);

@@ -1,6 +1,7 @@
 //! The variables `AWS_*`, and the chosen profile of `~/.aws/config` and `~/.aws/credentials`.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::Path;
 
 /// Far above the size of any profile or token file.
@@ -142,7 +143,17 @@ pub fn lasting_access_key(text: &str) -> Option<[String; 2]> {
 
 /// The trimmed text of a small file.
 pub fn read_text(path: &Path) -> Result<String, String> {
-    let failure = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());
+    read_as(&path.display(), path)
+}
+
+/// As [`read_text`]. An error does not repeat the variable's value, since the secret itself may
+/// have been put there in place of a path.
+pub(crate) fn read_named_by(variable: &str, path: &Path) -> Result<String, String> {
+    read_as(&format_args!("the file for {variable}"), path)
+}
+
+fn read_as(name: &dyn Display, path: &Path) -> Result<String, String> {
+    let failure = |why: &dyn Display| format!("cannot read {name}: {why}");
     let file = path.metadata().map_err(|error| failure(&error))?;
     if !file.is_file() || file.len() > FILE_BYTES_MAX {
         return Err(failure(&format!(

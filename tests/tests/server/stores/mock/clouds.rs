@@ -151,7 +151,11 @@ impl State {
         let body = str::from_utf8(&request.body).unwrap();
         let target = body.split_once("DELETE /").unwrap().1.split([' ', '?']).next().unwrap();
         let key = super::decode(target.split_once("bucket/").unwrap().1);
-        let status = if self.objects.remove(&key).is_some() { 202 } else { 404 };
+        let status = match self.faults.pop_front_if(|fault| fault.0 == "DELETE") {
+            Some((_, status, _)) => status,
+            None if self.objects.remove(&key).is_some() => 202,
+            None => 404,
+        };
         let part = "Content-Type: application/http\r\nContent-ID: 0";
         let reply =
             format!("--b\r\n{part}\r\n\r\nHTTP/1.1 {status} -\r\nx: y\r\n\r\n\r\n--b--\r\n");
