@@ -191,6 +191,12 @@ fn read_replica_serves_without_a_vote_until_it_is_promoted() {
         site.await_ctl(words, true, "");
     }
     site.await_ctl("nodes", true, "role=learner duty=read-replica");
+    let failover = format!("FAILOVER TO 127.0.0.1 {}", site.machines[3].peers.number);
+    retry(|| {
+        let ask = |place| site.server(place).client().unwrap().run(&failover).unwrap().flat();
+        let replies = [0, 1, 2].map(ask).join("; ");
+        (replies.contains("target is a read replica"), replies)
+    });
 
     site.kill(3);
     site.await_ctl("promote-node 4", false, "node 4 is down");

@@ -246,6 +246,9 @@ fn files_and_flags_disable_commands_and_configure_search() {
          FT.CONFIG SET MAXPREFIXEXPANSIONS 5000 => OK; FT.CONFIG SET ON_TIMEOUT FAIL => OK",
     );
     assert!(client.run("FT.CONFIG SET ON_TIMEOUT return").unwrap().flat().contains("only for"));
+    let with_acl = site.start("with-acl", "--disabled-commands SORT").unwrap();
+    let dry_run = "ACL DRYRUN default SORT k => ERR Command 'SORT' not found";
+    converse(&mut with_acl.client().unwrap(), dry_run);
     assert!(site.refuses("other", "--rename-command FLUSHAL ''").unwrap().contains("no command"));
 }
 

@@ -88,6 +88,9 @@ fn build_request(
     if to.is_some_and(|node| !replication.links.is_linked(node)) {
         return Err(CommandError::new("ERR FAILOVER target replica is not online."));
     }
+    if to.is_some_and(|node| !replication.may_lead(context, node)) {
+        return Err(CommandError::new("ERR FAILOVER target is a read replica, or is drained."));
+    }
     let targets =
         replication.leader_candidates(context).filter(|node| to.is_none_or(|to| to == *node));
     if let Some((Some(why), node)) =

@@ -15,7 +15,8 @@ impl Log {
         *self = Log(second, lines.saturating_add(u32::from(level >= 2)));
         let text = String::from_utf8_lossy(text);
         match level {
-            0 | 1 => tracing::debug!("redis.log from a script: {text:?}"),
+            0 => tracing::trace!("redis.log from a script: {text:?}"),
+            1 => tracing::debug!("redis.log from a script: {text:?}"),
             _ if lines > SCRIPT_LOG_LINES_PER_S_MAX => {}
             _ if lines == SCRIPT_LOG_LINES_PER_S_MAX => {
                 tracing::warn!("script log rate limit reached; dropping lines for this second")

@@ -78,13 +78,13 @@ impl ClusterState {
             if before.is_none_or(|it| it.address != member.address) {
                 add(&format!("{} {}", before.map_or("joined at", |_| "moved to"), member.address));
             }
-            if before.is_some_and(|it| it.is_voter) != member.is_voter {
-                add(if member.is_voter { "became a voter" } else { "became a learner" });
-            }
             match (before.map_or(FULL_DUTY, |it| &it.duty), &member.duty[..]) {
                 (old, new) if old == new => {}
                 (READ_REPLICA_DUTY, FULL_DUTY) => add("is being promoted"),
                 (_, new) => add(&format!("is {new}")),
+            }
+            if before.is_some_and(|it| it.is_voter) != member.is_voter {
+                add(if member.is_voter { "became a voter" } else { "became a learner" });
             }
             let was_up = before.and_then(|it| it.is_up).unwrap_or(true);
             if *member.is_up.get_or_insert(was_up) != was_up {
