@@ -22,8 +22,6 @@ pub(crate) type Position = (u64, usize);
 pub struct Selection {
     keys: BTreeSet<Box<[u8]>>,
     patterns: Vec<Box<[u8]>>,
-    /// The first shard is read even if it has no wanted key.
-    pub wants_system_records: bool,
     /// The only database that is followed.
     db: Option<u16>,
     /// The other keys that are followed, each up to a position.
@@ -46,10 +44,11 @@ impl Selection {
         self.keys.contains(key) || self.patterns.iter().any(|pattern| matches(pattern, key))
     }
 
-    /// Whether a shard of the plan's base can have anything that is wanted.
+    /// Whether a shard of the plan's base can have anything that is wanted. The system records
+    /// always are, since they tell whether the moment is whole.
     pub fn needs_shard(&self, plan: &Plan, shard: u16) -> bool {
         let shard_of = |key: &[u8]| shard_of_slot(slot_of(key), plan.images.len());
-        self.wants_system_records && shard == SYSTEM_SHARD
+        shard == SYSTEM_SHARD
             || !self.patterns.is_empty()
             || self.keys.iter().any(|it| shard_of(it) == usize::from(shard))
     }

@@ -69,9 +69,13 @@ fn relative_time_counts_back_and_asks_an_idle_server_for_a_cut() {
     let flags = format!("--keys k --at {}", server.address());
     let shown = print(&site, ["--to", "5 minutes ago"], &flags).unwrap_err();
     assert!(shown.contains("does not have this moment"), "{shown}");
-    assert!(print(&site, ["--to", "long ago"], &flags).unwrap_err().contains("5 minutes ago"));
+    for (time, hint) in
+        [("long ago", "5 minutes ago"), ("5m", "5 minutes ago"), ("2100-01-01 00:00", "future")]
+    {
+        assert!(print(&site, ["--to", time], &flags).unwrap_err().contains(hint), "{time}");
+    }
     site.run(&server, "archive mark @archive new", true);
-    let shown = print(&site, ["--to", "0 seconds ago"], &flags).unwrap();
+    let shown = print(&site, ["--to", "0 Seconds Ago"], &flags).unwrap();
     assert_eq!(shown, [string(0, "k", "new")]);
 }
 
@@ -84,6 +88,7 @@ fn prefixed_keys_are_restored_beside_todays() {
     converse(&mut client, "SET k 2 => OK; DEL l => 1");
     let restore =
         "restore @archive --to-mark then --keys k --keys l --keys {t}raw --add-prefix old:";
+    assert!(site.run(&server, &format!("{restore} --dry-run"), true).contains("db0 \"old:l\""));
     site.run(&server, &format!("{restore} --ttl shift"), true);
     converse(&mut client, "MGET k old:k => 2 1; EXISTS l => 0; LRANGE old:l 0 -1 => a b");
     assert!(client.run("TTL old:k").unwrap().flat().parse::<i64>().unwrap() > 900);
@@ -96,4 +101,36 @@ fn prefixed_keys_are_restored_beside_todays() {
         site.run(&server, &format!("restore @archive --latest {refused}"), false);
     }
     converse(&mut client, "GET k => 2");
+}
+
+#[test]
+fn moment_within_an_import_is_shown_with_a_warning_and_not_restored() {
+    // Shard 0 has the records of the import, and does not have this key.
+    let (site, server, mut client) = with_base("SET a 1");
+    converse(&mut client, "LOADING BEGIN moving 5 => OK");
+    site.run(&server, "archive mark @archive mapped", true);
+    converse(&mut client, "LOADING END 5 => OK; CLIENT SETNAME quoring-loader => OK");
+    converse(&mut client, "LOADING BEGIN filling => OK");
+    site.run(&server, "archive mark @archive whole", true);
+    converse(&mut client, "LOADING END => OK");
+    for (moment, flaw) in [
+        ("mapped", "database 5 was incomplete: moving"),
+        ("whole", "the database was incomplete: filling"),
+    ] {
+        let restore = format!("restore @archive --to-mark {moment} --keys a");
+        assert!(site.ctl(&format!("{restore} --print"), true).contains(flaw));
+        assert!(site.run(&server, &restore, false).contains(flaw));
+    }
+    site.run(&server, "restore @archive --to-mark mapped --keys a --db 0", true);
+}
+
+#[test]
+fn restore_fails_if_all_matching_keys_have_expired_since() {
+    let (site, server, mut client) = with_base("SET k 1");
+    converse(&mut client, "PEXPIRE k 1500 => 1");
+    site.run(&server, "archive mark @archive then", true);
+    client.await_reply("EXISTS k", "0").unwrap();
+    let said = site.run(&server, "restore @archive --to-mark then --keys k", false);
+    // On a slow machine the key expires before the mark.
+    assert!(said.contains("have expired since.") || said.contains("No key of that"), "{said}");
 }

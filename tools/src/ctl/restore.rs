@@ -7,8 +7,10 @@ mod fence;
 mod logins;
 mod print;
 
+use std::ffi::OsString;
 use std::io::Write;
 use std::num::NonZeroU32;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,11 +21,11 @@ use archive::plan::{Plan, Target, cuts_at};
 use archive::selection::Selection;
 use archive::standby::role::{Role, TIERING_RECORD};
 use archive::store::ObjectStore;
-use base::loading::unfinished_work;
+use base::loading::{ClosedDatabases, unfinished_work};
 use clap::builder::{FalseyValueParser, NonEmptyStringValueParser};
 use delivery::Delivery;
 use engine::command::glob::matches;
-use engine::keyspace::Shard;
+use engine::keyspace::{Entry, Shard};
 use engine::system::{Records, Section};
 use fallback::Bases;
 use storage::archive::{Directory, random_hasher};
@@ -45,6 +47,7 @@ use super::server_flags::is_named;
 use super::unfinished::is_internal_key;
 
 const NO_MATCH: &str = "No key of that moment matches.";
+const RESUMED_AGE_MS_MAX: i64 = 15 * 60 * 1000;
 
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("moment").required(true)
@@ -71,14 +74,14 @@ pub struct Options {
     destination: Destination,
     /// Restore matching keys into the running server, overwriting existing ones
     #[arg(long, value_name = "PATTERN", conflicts_with = "dir")]
-    keys: Vec<String>,
+    keys: Vec<OsString>,
     /// Restore only keys of this database
     #[arg(long, requires = "keys", conflicts_with_all = ["dir", "all"])]
     db: Option<u16>,
     /// With --keys: show the keys and their values as lines of JSON, and change nothing
     #[arg(long, requires = "keys")]
     #[arg(conflicts_with_all = ["dir", "all", "cluster", "dry_run", "only_missing", "ttl"])]
-    print: bool,
+    pub print: bool,
     /// With --keys: put this text before each key's name, so that today's keys stay as they are
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     #[arg(requires = "keys", conflicts_with_all = ["dir", "all", "cluster", "print"])]
@@ -154,6 +157,11 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
     let Some(mut plan) = find_and_print_plan(options, &fetcher, &mut bases, resumed, out)? else {
         return Ok(false);
     };
+    if resumed.is_some() && !options.all && (options.latest || options.to.is_some()) {
+        let asked_ms = options.to_ms().unwrap_or_else(time::now_ms);
+        let flaw = flaw_of_resumed_moment(asked_ms, plan.cut.point.time_ms);
+        flaw.map_or(Ok(()), |flaw| require_consent(options.yes, &flaw))?;
+    }
     if options.latest || options.cluster {
         let is_recovery =
             is_online && options.cluster && !options.drill && resumed.is_none() && !has_keys;
@@ -180,7 +188,9 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
         }
         _hold = (!options.dry_run).then(|| hold(&fetcher.store, &plan.base));
     };
-    check_moment(options, shards[0].system.records())?;
+    for flaw in flaws_of_moment(options, shards[0].system.records()) {
+        require_consent(options.yes, &flaw)?;
+    }
     let mut shards = adjust_ttls(shards, options.ttl, &plan.cut, out)?;
     if (options.cluster || directory.is_some()) && !options.old_users && !options.latest {
         // The cache is for the objects of the restore's own base.
@@ -195,8 +205,11 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
     if wanted().next().is_none() && !options.all {
         writeln!(out, "{NO_MATCH}")?;
         return Ok(false);
+    } else if !options.all && wanted().all(|(_, entry)| !was_alive(entry, time::now_ms())) {
+        writeln!(out, "All matching keys have expired since. Give --ttl shift or --ttl drop.")?;
+        return Ok(false);
     } else if options.dry_run {
-        return delivery::list_keys(wanted(), out);
+        return delivery::list_keys(wanted(), options.prefix(), out);
     }
     let (records, cut) = (shards[0].system.records(), plan.cut.point.number);
     if options.cluster {
@@ -223,7 +236,7 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
                 command: command.clone(),
                 cut,
                 existing: if keeps { Existing::Keep } else { Existing::Overwrite },
-                prefix: options.add_prefix.as_deref().unwrap_or_default().as_bytes(),
+                prefix: options.prefix(),
                 is_encrypted: keys.is_some(),
                 memory: &options.memory,
                 ignores_capacity: options.yes,
@@ -264,10 +277,14 @@ fn show(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool
             Err(error) => plan = bases.fall_back(&*fetcher.store, &plan, error, notes)?,
         }
     };
+    for flaw in flaws_of_moment(options, shards[0].system.records()) {
+        writeln!(notes, "warning: {flaw}")?;
+    }
     let entries = shards.iter().flat_map(|shard| shard.entries());
     let shown = entries.filter(|(db, entry)| {
-        let was_alive = entry.expires_at_ms().is_none_or(|at_ms| at_ms >= plan.cut.point.time_ms);
-        was_alive && options.selects(*db, entry.key()) && !is_internal_key(entry.key())
+        was_alive(entry, plan.cut.point.time_ms)
+            && options.selects(*db, entry.key())
+            && !is_internal_key(entry.key())
     });
     let mut shown = shown.peekable();
     if shown.peek().is_none() {
@@ -275,6 +292,10 @@ fn show(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool
         return Ok(false);
     }
     print::print_keys(shown, out)
+}
+
+fn was_alive(entry: &Entry, time_ms: i64) -> bool {
+    entry.expires_at_ms().is_none_or(|at_ms| at_ms >= time_ms)
 }
 
 /// Fails unless the restore may begin at a server that has keys.
@@ -292,21 +313,36 @@ fn check_existing_keys(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Asks for consent to restore a moment whose data may be partial.
-fn check_moment(options: &Options, records: &Records) -> Result<()> {
-    if let Some(work) = unfinished_work(records, false) {
-        let harm = format!("at that moment the database was incomplete: {}", work.escape_ascii());
-        require_consent(options.yes, &harm)?;
+/// The reasons why the wanted data of a moment may be partial.
+fn flaws_of_moment(options: &Options, records: &Records) -> Vec<String> {
+    let mut flaws = Vec::from_iter(unfinished_work(records, false).map(|work| {
+        format!("at that moment the database was incomplete: {}", work.escape_ascii())
+    }));
+    for (db, work) in ClosedDatabases::of(records).0 {
+        if options.db.is_none_or(|only| only == db) {
+            let work = escape_controls(&work);
+            flaws.push(format!("at that moment database {db} was incomplete: {work}"));
+        }
     }
-    if let Some(standby) = Role::of(records).unwrap_or_default().standby() {
-        let harm = format!(
+    flaws.extend(Role::of(records).unwrap_or_default().standby().map(|standby| {
+        format!(
             "at that moment the database was a standby, which may have only part of a transaction. \
              Restore from its primary's archive, {}",
             escape_controls(&standby.source.location)
-        );
-        require_consent(options.yes, &harm)?;
-    }
-    Ok(())
+        )
+    }));
+    flaws
+}
+
+/// Keys of a database in use must not go back much further than `asked_ms` says.
+fn flaw_of_resumed_moment(asked_ms: i64, resumed_ms: i64) -> Option<String> {
+    (asked_ms - resumed_ms > RESUMED_AGE_MS_MAX).then(|| {
+        format!(
+            "an interrupted run of this command has restored keys of {}, and this run would \
+             continue with that moment. For another moment, give --to an absolute time",
+            time::utc(resumed_ms)
+        )
+    })
 }
 
 /// The name includes the cut, so that a repeated command restores the same moment.
@@ -391,6 +427,10 @@ impl Options {
         newest.is_some_and(|range| Some(range.last.time_ms) < self.to_ms())
     }
 
+    fn prefix(&self) -> &[u8] {
+        self.add_prefix.as_deref().unwrap_or_default().as_bytes()
+    }
+
     fn to_ms(&self) -> Option<i64> {
         self.to.as_ref().map(|moment| moment.at_ms)
     }
@@ -399,10 +439,8 @@ impl Options {
     fn selection(&self) -> Option<Selection> {
         let wants_all =
             self.keys.is_empty() || self.db.is_none() && self.keys.contains(&"*".into());
-        let mut selection = Selection::of_patterns(self.keys.iter().map(String::as_bytes), self.db);
-        // They tell whether the moment is fit for a restore.
-        selection.wants_system_records = !self.print;
-        (!wants_all).then_some(selection)
+        let patterns = self.keys.iter().map(|pattern| pattern.as_bytes());
+        (!wants_all).then(|| Selection::of_patterns(patterns, self.db))
     }
 
     fn selects(&self, db: u16, key: &[u8]) -> bool {
@@ -418,7 +456,7 @@ impl Options {
             (_, Some(name)) => format!("--to-mark {name}"),
             _ => self.to_cut.map_or("--latest".into(), |number| format!("--to-cut {number}")),
         };
-        let keys = self.keys.iter().map(|pattern| format!(" --keys '{pattern}'"));
+        let keys = self.keys.iter().map(|pattern| format!(" --keys '{}'", pattern.display()));
         let db = self.db.map(|db| format!(" --db {db}"));
         let scope_flag = if self.cluster { " --cluster" } else { " --all" };
         let prefix = self.add_prefix.as_ref().map(|text| format!(" --add-prefix '{text}'"));
@@ -472,7 +510,9 @@ fn find_and_print_plan(
         None => {
             writeln!(out, "The archive does not have this moment. It has:")?;
             list(catalogue, out)?;
-            if options.is_ahead_of(catalogue) {
+            if options.to_ms() > Some(time::now_ms()) {
+                writeln!(out, "That time is in the future. A time without a zone is local.")?;
+            } else if options.is_ahead_of(catalogue) {
                 writeln!(out, "A running server sends it within about a minute. Repeat then.")?;
             }
         }
@@ -503,4 +543,16 @@ fn adjust_ttls(
         }
     }
     Ok(shards.into_iter().map(|shard| shard.retime(count, cut_ms, shift_ms)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rerun_on_the_next_day_needs_consent_for_the_old_moment() {
+        assert_eq!(flaw_of_resumed_moment(60_000, 0), None);
+        let flaw = flaw_of_resumed_moment(86_400_000, 0).unwrap();
+        assert!(flaw.contains("keys of 1970-01-01 00:00:00.000Z"), "{flaw}");
+    }
 }

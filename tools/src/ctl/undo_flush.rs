@@ -107,7 +107,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let has_lost = lost().next().is_some();
     let Some(target) = &mut target else {
         report_unknown_deletions(&catalogue, &flush, &undos[0], out)?;
-        return list_keys(lost(), out);
+        return list_keys(lost(), b"", out);
     };
     let (cut, is_encrypted) = (flush.before, keys.is_some());
     let (existing, ignores_capacity) = (Existing::Keep, options.yes);

@@ -413,6 +413,7 @@ impl Action {
                 | Action::Changes(_)
                 | Action::Events { .. }
                 | Action::Top { .. }
+                | Action::Restore { options: restore::Options { print: true, .. }, .. }
                 | Action::DeleteKeys { options: delete::Options { dry_run: true, .. }, .. }
                 | Action::Nodes(_)
                 | Action::Shard(ShardAction::Shards(_))

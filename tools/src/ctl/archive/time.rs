@@ -1,6 +1,6 @@
 //! Parses and formats times for operators.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
@@ -15,12 +15,13 @@ pub(crate) struct Moment {
 
 impl Moment {
     pub(crate) fn parse(text: &str) -> Result<Moment> {
-        let text = text.trim();
-        if !text.ends_with("ago") {
-            return parse(text).map(|at_ms| Moment { at_ms, name: utc(at_ms) });
+        let name = text.trim().to_lowercase();
+        if !name.ends_with("ago") {
+            let at_ms = parse(text).map_err(|why| anyhow!("{why}. Or write '5 minutes ago'"))?;
+            return Ok(Moment { at_ms, name: utc(at_ms) });
         }
-        let at = parse_relative(text, Timestamp::now(), TimeZone::system())?;
-        Ok(Moment { at_ms: at.as_millisecond(), name: text.into() })
+        let at = parse_relative(&name, Timestamp::now(), TimeZone::system())?;
+        Ok(Moment { at_ms: at.as_millisecond(), name })
     }
 }
 

@@ -103,10 +103,13 @@ pub(in crate::ctl) fn inspect(
 
 /// For a dry run.
 pub(crate) fn list_keys<'e>(
-    mut keys: impl Iterator<Item = (u16, &'e Entry)>,
+    keys: impl Iterator<Item = (u16, &'e Entry)>,
+    prefix: &[u8],
     out: &mut impl Write,
 ) -> Result<bool> {
-    keys.try_for_each(|(db, entry)| writeln!(out, "db{db} \"{}\"", entry.key().escape_ascii()))?;
+    for (db, entry) in keys {
+        writeln!(out, "db{db} \"{}\"", prefixed(prefix, entry).escape_ascii())?;
+    }
     Ok(true)
 }
 
