@@ -72,9 +72,12 @@ fn settings_change_one_node_at_a_time_and_an_interrupted_run_resumes() {
 
     let before = site.files("plan");
     assert!(apply(&site, "--set maxmemory=2gb --new-key --dry-run", 1).contains("maxmemory is"));
-    for (flags, why) in
-        [("--set election-timeout-ms=900", "cannot change"), ("--set shards=4", "split")]
-    {
+    for (flags, why) in [
+        ("--set election-timeout-ms=900", "cannot change"),
+        ("--set shards=4", "split"),
+        ("--set 127.0.0.2/read-replica=yes", "127.0.0.2 is not a read replica"),
+        ("--set proxy-protocol-from=127.0.0.0/8", "this machine's address"),
+    ] {
         assert!(apply(&site, flags, 2).contains(why), "{flags}");
     }
     assert!(site.files("plan") == before);

@@ -135,6 +135,7 @@ fn check_kit(options: &Options, folder: &mut Folder, members: &[Member]) -> Resu
     let server = &members[0].server;
     let mut faults = folder.recovery_faults(server);
     faults.extend(members.iter().find_map(|member| folder.password_fault(&member.server)));
+    faults.extend(nodes::duty_faults(folder, members)?);
     // A new token needs no knowledge of the old one.
     if folder.has_current_token(server) == Some(false) && !options.new_token {
         faults.push(

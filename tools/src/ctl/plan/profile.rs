@@ -123,7 +123,7 @@ pub fn apply(path: &Path, scope: Scope) -> Result<()> {
     if is_applied() {
         return Ok(());
     }
-    let profile = Profile::load(path)?;
+    let profile = Profile::load(path).context("the profile of --profile or QUORING_PROFILE")?;
     let mut command = Command::new(std::env::current_exe()?);
     command.args(runtime::arguments::original().iter().skip(1)).env(APPLIED, path);
     for (name, value) in profile.variables(scope) {

@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::io::Write;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Error, Result, bail, ensure};
 use base::config::settings;
 use base::config::shared::is_protection;
+use base::proxy::{self, ProxyNetworks};
 
 use super::super::bundle::{Bundle, FIXED, NOT_COMPARED};
 use super::super::folder::{Folder, setting};
@@ -16,11 +17,11 @@ use super::super::install::{COMPARED, DIFFERS};
 use super::super::kit::{self, read_as_server};
 use super::report;
 use crate::ctl::can_stop::{obstacle, unhealthy_reason};
-use crate::ctl::client::{Link, Server, command, refusal_of};
+use crate::ctl::client::{Link, Server, UNEXPECTED, command, refusal_of};
 use crate::ctl::loading;
 use crate::ctl::members::{Addresses, node_of};
-use crate::ctl::nodes::list;
-use crate::ctl::shards::placement::number;
+use crate::ctl::nodes::{READ_REPLICA, list};
+use crate::ctl::shards::placement::{field, number};
 use crate::ctl::status::Info;
 use crate::ctl::wait::wait_until;
 
@@ -102,6 +103,23 @@ pub(crate) fn survey(folder: &Folder, login: &mut Server) -> Result<Vec<Member>>
     Ok(members)
 }
 
+/// The members whose vote is not as planned. `apply` can change neither kind.
+pub(super) fn duty_faults(folder: &Folder, members: &[Member]) -> Result<Vec<String>> {
+    let roster = list(&members[0].server)?;
+    let fault = |Member { host, info, .. }: &Member| {
+        let line = roster.lines().find(|line| number(line, "node") == Some(node_of(info)))?;
+        let is_planned_voter = folder.plan.voters().any(|voter| voter == host);
+        (is_planned_voter == (field(line, "duty") == Some(READ_REPLICA))).then(|| {
+            let (is, value) = if is_planned_voter { ("is", "yes") } else { ("is not", "no") };
+            format!(
+                "{host} {is} a read replica, unlike in the plan. If that is right, give --set \
+                 {host}/read-replica={value}"
+            )
+        })
+    };
+    Ok(members.iter().filter_map(fault).collect())
+}
+
 fn is_wrong_password(error: &anyhow::Error) -> bool {
     refusal_of(error).is_some_and(|text| text.starts_with("WRONGPASS"))
 }
@@ -149,9 +167,27 @@ impl Member {
                 "{}: {mismatch}. apply cannot change this setting. Nothing was changed",
                 self.host
             );
+            if mismatch.name == proxy::SETTING {
+                self.check_own_address(&mut link, &mismatch.planned)?;
+            }
             found.push(mismatch);
         }
         Ok(found)
+    }
+
+    /// The node refuses networks that include the tool. In its file, they would lock the tool out.
+    fn check_own_address(&self, link: &mut Link, networks: &str) -> Result<()> {
+        let line = link.ask(&["CLIENT", "INFO"])?.text()?;
+        let address: SocketAddr = field(&line, "addr").context(UNEXPECTED)?.parse()?;
+        ensure!(
+            !ProxyNetworks::parse(networks).map_err(Error::msg)?.contains(address),
+            "{}: {} includes this machine's address {}, which could then not connect. List only \
+             the load balancers. Nothing was changed",
+            self.host,
+            proxy::SETTING,
+            address.ip()
+        );
+        Ok(())
     }
 
     /// Describes the dropped settings that `apply` removes from the files without resetting them.
