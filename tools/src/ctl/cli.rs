@@ -8,6 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
+use super::client::{COMMAND_TIMEOUT, Link};
 use super::server_flags::ServerFlags;
 
 const PROGRAMS: [&str; 2] = ["redis-cli", "valkey-cli"];
@@ -15,7 +16,13 @@ const PROGRAMS: [&str; 2] = ["redis-cli", "valkey-cli"];
 /// Returns only with an error.
 pub fn run(arguments: &[OsString], flags: ServerFlags) -> Result<bool> {
     let tls = flags.tls.as_arguments();
+    let is_insecure = tls.iter().any(|it| it == "--insecure");
     let server = flags.server()?;
+    // Those programs accept a certificate for any name, and would send the password to its holder.
+    if !tls.is_empty() && !is_insecure {
+        let mut link = Link::connect(&server, COMMAND_TIMEOUT)?;
+        link.send(&["PING"]).and_then(|()| link.read())?;
+    }
     for program in PROGRAMS {
         let mut command = Command::new(program);
         command.args(["-h", &server.host, "-p", &server.port.to_string()]).args(&tls);

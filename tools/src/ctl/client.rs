@@ -15,7 +15,7 @@ const POLL_WAIT: Duration = Duration::from_millis(50);
 /// The default of Redis's `repl-timeout`.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bounds connecting, and each read and write of [`command`].
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// For imports and exports: a server may delay commands while it frees log space.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bounds [`read_reply`]; far above the size of INFO.

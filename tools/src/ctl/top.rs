@@ -7,6 +7,7 @@ use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use console::Term;
 use load::{Load, Sampler};
 
 use super::archive::time;
@@ -59,7 +60,8 @@ pub fn run(options: &Options, server: Server, out: &mut impl Write) -> Result<bo
         let load = sample(&mut sampler, &mut nodes)?;
         match options.json {
             true => writeln!(out, "{}", serde_json::to_string_pretty(&load)?)?,
-            false => write!(out, "{}{}", if is_live { CLEAR } else { "" }, render(&load))?,
+            false if is_live => write!(out, "{CLEAR}{}", fit(&load, Term::stdout().size()))?,
+            false => write!(out, "{}", render(&load, usize::MAX))?,
         }
         out.flush()?;
         if !is_live {
@@ -68,7 +70,16 @@ pub fn run(options: &Options, server: Server, out: &mut impl Write) -> Result<bo
     }
 }
 
-fn render(load: &Load) -> String {
+/// The view with as many rows of each table as the terminal holds. Long lines are cut.
+fn fit(load: &Load, (height, width): (u16, u16)) -> String {
+    let lines_max = usize::from(height).saturating_sub(1);
+    let mut views = (2..lines_max).rev().map(|rows_max| render(load, rows_max));
+    let view = views.find(|it| it.lines().count() <= lines_max).unwrap_or_else(|| render(load, 1));
+    let cut = |line: &str| String::from_iter(line.chars().take(width.into()).chain(['\n']));
+    view.lines().take(lines_max).map(cut).collect()
+}
+
+fn render(load: &Load, rows_max: usize) -> String {
     let nodes = Vec::from_iter(load.nodes.iter().map(u64::to_string)).join(", ");
     let mut text = format!("{}  rates per second, of nodes {nodes}\n", time::utc(time::now_ms()));
     text.extend(load.missing.iter().map(|(node, why)| format!("node {node} is missing: {why}\n")));
@@ -83,19 +94,19 @@ fn render(load: &Load) -> String {
         let limits = Vec::from_iter(rules).join(" ");
         [it.user.clone(), time(it.usec), calls, input, output, delayed, connections, limits]
     });
-    text += &table("USER >TIME >CALLS >IN >OUT >DELAYED >CONNECTIONS LIMITS", users);
+    text += &table("USER >TIME >CALLS >IN >OUT >DELAYED >CONNECTIONS LIMITS", users.take(rows_max));
     let clients = load.clients.iter().map(|it| {
         let [address, name, user, command] =
             [&it.address, &it.name, &it.user, &it.last_command].map(String::clone);
         let [input, output] = [it.input_bytes, it.output_bytes].map(bytes);
         [address, thousands(it.calls), input, output, it.node.to_string(), user, name, command]
     });
-    text += &table("CLIENT >CALLS >IN >OUT >NODE USER NAME LAST", clients);
+    text += &table("CLIENT >CALLS >IN >OUT >NODE USER NAME LAST", clients.take(rows_max));
     let commands = load.commands.iter();
     let commands = commands.map(|it| [it.command.clone(), time(it.usec), thousands(it.calls)]);
-    text += &table("COMMAND >TIME >CALLS", commands);
+    text += &table("COMMAND >TIME >CALLS", commands.take(rows_max));
     let keys = load.keys.iter().map(|it| [it.key.clone(), time(it.usec), bytes(it.bytes)]);
-    text += &table("KEY >TIME >TRAFFIC", keys);
+    text += &table("KEY >TIME >TRAFFIC", keys.take(rows_max));
     let slow = load.slow.iter().map(|it| {
         let (entry, user) = (&it.entry, it.user.clone().unwrap_or_default());
         let [client, name, command] =
@@ -103,14 +114,17 @@ fn render(load: &Load) -> String {
         let (at, took) = (time::utc(entry.unix_s * 1000), time(entry.duration_us as u64));
         [at, took, entry.node.to_string(), client, user, name, command]
     });
-    text + &table("SLOW >TIME >NODE CLIENT USER NAME COMMAND", slow)
+    text + &table("SLOW >TIME >NODE CLIENT USER NAME COMMAND", slow.take(rows_max))
 }
 
-/// A title with `>` aligns its column to the right.
+/// A title with `>` aligns its column to the right. A table without rows is left out.
 fn table<const N: usize>(titles: &str, rows: impl Iterator<Item = [String; N]>) -> String {
     let titles = Vec::from_iter(titles.split(' '));
     let head = std::array::from_fn(|column| titles[column].trim_start_matches('>').to_owned());
     let rows = Vec::from_iter([head].into_iter().chain(rows));
+    if rows.len() == 1 {
+        return String::new();
+    }
     let widths: [usize; N] = std::array::from_fn(|column| {
         rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
     });
@@ -125,4 +139,21 @@ fn table<const N: usize>(titles: &str, rows: impl Iterator<Item = [String; N]>) 
         Vec::from_iter(cells).join("  ").trim_end().to_owned() + "\n"
     };
     "\n".to_owned() + &String::from_iter(rows.iter().map(line))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::load::{CommandLoad, KeyLoad};
+    use super::*;
+
+    #[test]
+    fn a_live_view_keeps_the_first_rows_of_all_tables_on_a_small_screen() {
+        let key = |number| KeyLoad { key: format!("key{number:0<100}"), ..KeyLoad::default() };
+        let command = |number| CommandLoad { command: format!("c{number}"), ..Default::default() };
+        let (keys, commands) = ((1..9).map(key).collect(), (1..9).map(command).collect());
+        let view = fit(&Load { keys, commands, ..Load::default() }, (10, 40));
+        let starts = view.lines().skip(1).filter_map(|line| line.get(..2));
+        assert_eq!(Vec::from_iter(starts), ["CO", "c1", "c2", "KE", "ke", "ke"]);
+        assert_eq!(view.lines().map(str::len).max(), Some(40));
+    }
 }

@@ -225,7 +225,8 @@ impl Scan {
                 }
                 Err(error) => {
                     let cause = explain(&error, SCAN_RIGHTS);
-                    self.error = Some(format!("Database {db} was not scanned. {cause}"));
+                    let others = if self.error.is_some() { ", like others," } else { "" };
+                    self.error = Some(format!("Database {db}{others} was not scanned. {cause}"));
                 }
             }
         }

@@ -116,7 +116,11 @@ impl Snapshot {
             shards.into_iter().map(|it| ShardView::new(it, &snapshot.nodes)).collect();
         for node in &mut snapshot.nodes {
             node.led = snapshot.shards.iter().filter(|it| it.leader == Some(node.id)).count();
-            node.held = snapshot.shards.iter().filter(|it| it.voters.contains(&node.id)).count();
+            let holds = |shard: &&ShardView| {
+                shard.voters.contains(&node.id)
+                    || node.is_read_replica && shard.learners.contains(&node.id)
+            };
+            node.held = snapshot.shards.iter().filter(holds).count();
             snapshot.zones.insert(node.zone.clone());
         }
         snapshot.leaders = snapshot.shards.iter().filter_map(|shard| shard.leader).collect();

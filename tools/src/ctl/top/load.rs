@@ -19,11 +19,15 @@ use crate::ctl::status::Info;
 /// A client's id begins with the number of its node.
 const NODE_SHIFT: u32 = 40;
 
+const KEYS_DENIED: &str = "keys: this user needs +hotkeys|start +hotkeys|get";
+
 #[derive(Default)]
 pub(in crate::ctl) struct Sampler {
     previous: BTreeMap<u64, Reading>,
     /// The nodes at which [`Sampler::track_keys`] has started HOTKEYS.
     tracking: BTreeSet<u64>,
+    /// The user may not use HOTKEYS. Each further attempt would add to the ACL log.
+    is_denied_keys: bool,
     notes: BTreeSet<String>,
 }
 
@@ -119,12 +123,17 @@ impl Sampler {
     pub(in crate::ctl) fn track_keys(&mut self, nodes: &mut Nodes, seconds: u64) {
         let command = format!("HOTKEYS START METRICS 2 CPU NET COUNT 64 DURATION {seconds}");
         for node in answering(nodes) {
+            if self.is_denied_keys {
+                break;
+            }
             match nodes.query(node, &Vec::from_iter(command.split(' '))) {
                 Ok(_) => _ = self.tracking.insert(node),
                 Err(error) if refusal_of(&error).is_some_and(|it| it.contains("in progress")) => {}
+                Err(error) if is_denial(&error) => self.is_denied_keys = true,
                 Err(error) => _ = self.notes.insert(format!("keys: {error:#}")),
             }
         }
+        self.notes.extend(self.is_denied_keys.then(|| KEYS_DENIED.into()));
     }
 
     /// The load since the last call, with up to `rows_max` rows in each table. The first call has
@@ -148,10 +157,11 @@ impl Sampler {
             }
             self.previous.insert(node, reading);
             let is_own_run = self.tracking.remove(&node);
-            if let Err(error) = sums.add_keys(nodes, node, is_own_run)
-                && is_own_run
+            if !self.is_denied_keys
+                && let Err(error) = sums.add_keys(nodes, node, is_own_run)
             {
-                load.notes.insert(format!("keys: {error:#}"));
+                self.is_denied_keys = is_denial(&error);
+                load.notes.extend(is_own_run.then(|| format!("keys: {error:#}")));
             }
             if let Err(error) = sums.add_slow(nodes, node, rows_max) {
                 load.notes.insert(format!("slow commands: {error:#}"));
@@ -291,6 +301,10 @@ impl Sums {
         }
         Ok(())
     }
+}
+
+fn is_denial(error: &anyhow::Error) -> bool {
+    refusal_of(error).is_some_and(|text| text.starts_with("NOPERM"))
 }
 
 fn answering(nodes: &Nodes) -> Vec<u64> {
