@@ -157,11 +157,7 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
     let Some(mut plan) = find_and_print_plan(options, &fetcher, &mut bases, resumed, out)? else {
         return Ok(false);
     };
-    if resumed.is_some() && !options.all && (options.latest || options.to.is_some()) {
-        let asked_ms = options.to_ms().unwrap_or_else(time::now_ms);
-        let flaw = flaw_of_resumed_moment(asked_ms, plan.cut.point.time_ms);
-        flaw.map_or(Ok(()), |flaw| require_consent(options.yes, &flaw))?;
-    }
+    resumed.map_or(Ok(()), |_| options.check_resumed_moment(&plan.cut))?;
     if options.latest || options.cluster {
         let is_recovery =
             is_online && options.cluster && !options.drill && resumed.is_none() && !has_keys;
@@ -202,11 +198,7 @@ pub fn restore<W: Write>(options: &Options, server: &Server, out: &mut W) -> Res
     }
     let entries = || shards.iter().flat_map(|shard| shard.entries());
     let wanted = || entries().filter(|(db, entry)| options.selects(*db, entry.key()));
-    if wanted().next().is_none() && !options.all {
-        writeln!(out, "{NO_MATCH}")?;
-        return Ok(false);
-    } else if !options.all && wanted().all(|(_, entry)| !was_alive(entry, time::now_ms())) {
-        writeln!(out, "All matching keys have expired since. Give --ttl shift or --ttl drop.")?;
+    if !options.all && !has_live_key(wanted(), out)? {
         return Ok(false);
     } else if options.dry_run {
         return delivery::list_keys(wanted(), options.prefix(), out);
@@ -292,6 +284,23 @@ fn show(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool
         return Ok(false);
     }
     print::print_keys(shown, out)
+}
+
+/// Says why if there is none.
+fn has_live_key<'e>(
+    keys: impl Iterator<Item = (u16, &'e Entry)>,
+    out: &mut impl Write,
+) -> Result<bool> {
+    let (mut keys, now_ms) = (keys.peekable(), time::now_ms());
+    let why = match keys.peek() {
+        Some(_) => "All matching keys have expired since. Give --ttl shift or --ttl drop.",
+        None => NO_MATCH,
+    };
+    let has_one = keys.any(|(_, entry)| was_alive(entry, now_ms));
+    if !has_one {
+        writeln!(out, "{why}")?;
+    }
+    Ok(has_one)
 }
 
 fn was_alive(entry: &Entry, time_ms: i64) -> bool {
@@ -425,6 +434,12 @@ impl Options {
     fn is_ahead_of(&self, catalogue: &Catalogue) -> bool {
         let newest = distinct_ranges(catalogue).pop().filter(|range| range.end == End::Open);
         newest.is_some_and(|range| Some(range.last.time_ms) < self.to_ms())
+    }
+
+    fn check_resumed_moment(&self, cut: &Cut) -> Result<()> {
+        let asked_ms = self.to_ms().or(self.latest.then(time::now_ms)).filter(|_| !self.all);
+        let flaw = asked_ms.and_then(|it| flaw_of_resumed_moment(it, cut.point.time_ms));
+        flaw.map_or(Ok(()), |flaw| require_consent(self.yes, &flaw))
     }
 
     fn prefix(&self) -> &[u8] {

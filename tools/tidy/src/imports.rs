@@ -21,7 +21,7 @@ const BASE: Layers = &[
     ("placement", "limits"),
     ("proxy", ""),
     ("refusal", ""),
-    ("resp", "limits"),
+    ("resp", "limits proxy"),
     ("text", ""),
     ("acl", "limits machine text"),
     ("machine", "acl limits placement proxy"),
