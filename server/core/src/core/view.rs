@@ -7,7 +7,7 @@ use base::config::Config;
 use base::config::cluster::Cluster;
 use base::machine::io::ConnId;
 use engine::keyspace::Shard;
-use engine::keyspace::digest::{Digest, digest_of_database};
+use engine::keyspace::digest::{Digest, try_digest_of_shard};
 use replication::group::roster::Roster;
 use replication::group::{Members, NodeId, Role};
 use replication::ids::{Index, Term};
@@ -249,7 +249,7 @@ impl<'a> Inspection<'a> {
         self.0.replication.catch_up.caught().map(|(_, caught)| caught.log_bytes).sum()
     }
 
-    /// The applied index of a shard, and the digest of its first database. `None` while the shard
+    /// The applied index of a shard, and the digest of all its databases. `None` while the shard
     /// has uncommitted changes or is lent out.
     pub fn memory(self, shard: u16) -> Option<(Index, Digest)> {
         let replica = self.0.replication.replicas.get(shard)?;
@@ -259,7 +259,7 @@ impl<'a> Inspection<'a> {
         if replica.is_executing() && (has_unapplied || !shard_data.effects.is_empty()) {
             return None;
         }
-        Some((replica.applied, digest_of_database(shard_data, 0)))
+        Some((replica.applied, try_digest_of_shard(shard_data).expect("all values are readable")))
     }
 
     /// Whether the balancer, on the coordinator core, is moving this shard.

@@ -12,7 +12,7 @@ use archive::plan::{Plan, Target};
 use archive::replay::Replay;
 use base::config::archive::Archive;
 use engine::hash::Hasher64;
-use engine::keyspace::digest::{digest_of_database, digest_of_value};
+use engine::keyspace::digest::{Digest, digest_of_value, try_digest_of_shard};
 use engine::keyspace::{Shards, ValueRef};
 use engine::rng::Rng;
 use engine::settings::Settings;
@@ -45,6 +45,11 @@ pub fn settings(plan: &super::plan::Plan) -> Archive {
         cut_ms: if plan.spreads { pick([10, 10, 100]) } else { 100 },
         ..Archive::default()
     }
+}
+
+/// As a replica's, it covers all databases.
+pub(super) fn digest_of(shard: &engine::keyspace::Shard) -> Digest {
+    try_digest_of_shard(shard).expect("all values are readable")
 }
 
 impl World {
@@ -105,7 +110,7 @@ impl World {
         }
         Ok(restore(self, &plan)?.held().all(|shard| {
             let newest = self.digests.range((shard.id(), 0)..(shard.id() + 1, 0)).next_back();
-            newest.is_some_and(|(_, digest)| *digest == digest_of_database(shard, 0))
+            newest.is_some_and(|(_, digest)| *digest == digest_of(shard))
         }))
     }
 
@@ -122,10 +127,7 @@ impl World {
             (0..plan.images.len() as u16).map(restore).collect::<Result<_, _>>()?;
         for (shard, index) in restored.into_iter().flatten().zip(&plan.cut.indexes) {
             let id = shard.id();
-            if digests
-                .get(&(id, *index))
-                .is_some_and(|expected| *expected != digest_of_database(&shard, 0))
-            {
+            if digests.get(&(id, *index)).is_some_and(|expected| *expected != digest_of(&shard)) {
                 return Err(format!("shard {id} is restored with other data than it had"));
             }
             shards.put(shard);

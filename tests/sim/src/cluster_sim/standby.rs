@@ -15,7 +15,7 @@ use archive::standby::promotion::{self, Force, Status, Step};
 use archive::standby::role::Mode;
 use base::config::Config;
 use base::machine::known_peers::KnownPeers;
-use engine::keyspace::digest::{Digest, digest_of_database};
+use engine::keyspace::digest::Digest;
 use engine::rng::Rng;
 use replication::buggify;
 
@@ -255,7 +255,7 @@ impl Pair {
             _ if is_before_switch => handed_over.iter().map(|(_, digest)| *digest).collect(),
             Some(plan) => {
                 let shards = self.primary.restore_cut(&plan)?;
-                shards.held().map(|shard| Some(digest_of_database(shard, 0))).collect()
+                shards.held().map(|shard| Some(super::archives::digest_of(shard))).collect()
             }
             None => Vec::new(),
         };
