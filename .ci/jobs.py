@@ -88,7 +88,7 @@ DIFFERENTIALS = {
 }
 SHORT_FUZZERS = """acl aof archive certificates encryption functions http identity links replies
     restore bloom json-text json-path json-edit json-rdb rdb-file search streams script
-    script-codecs tokens sketches series arrays vector-sets values"""
+    script-codecs tokens sketches series arrays vector-sets values proxy"""
 FUZZER_SECONDS = {"resp": 10, "recovery": 10, **dict.fromkeys(SHORT_FUZZERS.split(), 3)}
 # The scripts that install what they need.
 SCRIPTS = {
