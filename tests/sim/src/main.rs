@@ -20,6 +20,9 @@ use simulator::{cluster_sim, sim};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
+#[global_allocator]
+static ALLOCATOR: allocator::Allocator = allocator::Allocator::new();
+
 /// Runs the real cores on a virtual disk, network and clock, with power cuts.
 #[derive(Parser)]
 struct Options {
@@ -188,7 +191,7 @@ fn find(options: &Options, fault: Fault) -> bool {
     let finding = table.find_within(fault, options.seed.or(hint).unwrap_or(0), limit);
     println!("{fault:?}: {:.300}", format!("{finding:?}"));
     if finding.as_ref().is_some_and(|it| options.seed.is_none() && Some(it.seed) != hint) {
-        println!("stale hint; renew it: cargo run -p tests --bin simulate -- --renew {fault:?}");
+        println!("stale hint; renew it: cargo run -p simulator -- --renew {fault:?}");
     }
     finding.is_some()
 }
@@ -359,7 +362,7 @@ fn run_reported<O>(
     description: String,
     run: impl FnOnce() -> Result<O, String>,
 ) -> Option<O> {
-    let command = format!("cargo run -p tests --bin simulate -- --seed {seed} {flags}");
+    let command = format!("cargo run -p simulator -- --seed {seed} {flags}");
     let report = move |violation: &str| {
         println!("{}", cluster_sim::history::last_lines());
         println!("VIOLATION: {violation}\nwith {description}\nrepeat: {command}");
