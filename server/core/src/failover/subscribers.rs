@@ -94,12 +94,8 @@ pub(crate) fn obey(core: &mut Core, connection: &mut Connection, args: Args<'_>)
 
 /// Turns tracking on again. Fails if the client must be disconnected.
 fn resume_tracking(core: &mut Core, connection: &mut Connection, args: Args<'_>) -> Option<()> {
-    let Core { context, store, replication, pubsub, .. } = core;
+    let Core { context, store, pubsub, .. } = core;
     let tracking = (args.len() > 2).then(|| parse_tracking(args, None).ok()?.0)??;
-    // A node that replays its own client's commands may have lost the lead again.
-    if !connection.is_tunnelled() && replication.leadership.has_lost_leadership() {
-        return None;
-    }
     let is_broadcast = tracking.mode == Mode::Broadcast;
     pubsub.set_tracking(context, &mut store.shards, connection, Some(tracking));
     connection.listening.set_caching(args.at(1) == b"1");
@@ -107,6 +103,12 @@ fn resume_tracking(core: &mut Core, connection: &mut Connection, args: Args<'_>)
     if is_broadcast {
         // The client may have cached values through other connections since its last invalidation.
         write_invalidation(connection, None);
+    }
+    // A node that replays its own client's commands may have been deposed since its election.
+    let is_deposed = !connection.is_tunnelled() && core.replication.leadership.is_follower();
+    if is_deposed && (connection.is_tunnel_busy() || !move_to_leader(core, connection)) {
+        count_lost_subscriber(&mut core.context, connection);
+        return None;
     }
     connection.may_keep_listening().then_some(())
 }

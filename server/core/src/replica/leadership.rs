@@ -152,6 +152,12 @@ impl Leadership {
         self.leader_view.is_handing_over
     }
 
+    /// Whether another node is, or is about to become, the leader of all shards. Unlike
+    /// [`Self::has_lost_leadership`], it is false while a transfer may still fail.
+    pub(crate) fn is_follower(&self) -> bool {
+        self.mode == Mode::Single && !self.epoch.is_primary()
+    }
+
     /// Whether the whole node must stop executing, because it has lost or transferred leadership.
     pub(crate) fn has_lost_leadership(&self) -> bool {
         self.mode == Mode::Single && (!self.epoch.is_primary() || self.handed_over)

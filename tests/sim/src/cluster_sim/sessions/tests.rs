@@ -2,6 +2,7 @@
 
 use faults::Fault;
 use server_core::mesh::members::MembershipChange;
+use server_core::replica::shard::ReplicaState;
 
 use crate::cluster_sim::bounds::{MS, leader, others};
 use crate::cluster_sim::exactly_once::flat;
@@ -225,6 +226,42 @@ fn tracking_client_empties_its_cache_and_goes_on_at_the_next_leader() {
     check_scene(12, caches_span_a_change_of_leader, Fault::CachingForgotten, "[invalidate [key]]");
     let result = Fault::CacheOutlivesLeader.plant_in(|| caches_span_a_change_of_leader(0));
     assert!(result.is_err_and(|it| it.contains("not emptied")));
+}
+
+/// The next leader is paused within a few events after it has begun to serve. In some seeds it has
+/// queued its own client's commands by then, and runs them only once it is a follower again.
+fn tracking_clients_wait_for_a_passing_leader(seed: u64) -> Result<(), String> {
+    let mut world = World::with_leader(Plan { nodes: 5, shards: 4, cores: 3, ..quiet_plan(seed) })?;
+    let first = leader(&world);
+    let survivors = Vec::from_iter((0..5).filter(|machine| *machine != first));
+    let clients = Vec::from_iter(survivors.iter().map(|machine| world.open_client(*machine)));
+    for client in &clients {
+        world.run_command(*client, "HELLO 3")?;
+        world.run_ok(*client, "CLIENT TRACKING ON")?;
+    }
+    world.stop(first, false, 3_600_000 * MS);
+    world.pass_time(5 * MS)?;
+    for client in &clients {
+        world.send_commands(*client, &format!("INCR count{client}; GET key"))?;
+    }
+    world.run_until(TIMEOUT_NS, "a serving leader", |world| {
+        let mut replicas = survivors.iter().filter_map(|it| world.inspect(*it, 0)?.replica(0));
+        replicas.any(|it| matches!(it.standing, ReplicaState::Serving { .. }))
+    })?;
+    (0..seed).try_for_each(|_| world.step())?;
+    let second = leader(&world);
+    world.machines[second].paused_until_ns = world.now_ns + 2_000 * MS;
+    for client in &clients {
+        ["1", "nil"].iter().try_for_each(|reply| skip_to(&mut world, *client, reply))?;
+    }
+    let writer = world.open_client(second);
+    world.run_ok(writer, "SET key new")?;
+    clients.iter().try_for_each(|client| skip_to(&mut world, *client, "[invalidate [key]]"))
+}
+
+#[test]
+fn tracking_client_stays_at_a_node_that_is_deposed_just_after_its_election() {
+    on_seeds(60, tracking_clients_wait_for_a_passing_leader).unwrap();
 }
 
 /// The client may fill its cache through other connections, so it must not depend on its own.
