@@ -207,7 +207,7 @@ impl Parser {
         }
         let line = &buffer[..newline];
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        // Version 2 of that header has the line QUIT, whose OK would acknowledge the next command.
+        // A binary PROXY header has the line QUIT, whose OK would acknowledge the next command.
         if line == b"\0" || line.starts_with(b"PROXY TCP") || line.starts_with(b"PROXY UNKNOWN") {
             return Err(error(crate::proxy::UNEXPECTED_HEADER));
         }
