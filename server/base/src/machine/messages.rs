@@ -47,6 +47,7 @@ pub struct MessageClock {
     /// While this is not 0, a subscriber may be on its way back, so even a message without
     /// receivers is logged. The value is the monotonic time until which one is expected.
     absence_ends_ns: AtomicU64,
+    unlogged_term: AtomicU64,
 }
 
 impl MessageClock {
@@ -72,6 +73,21 @@ impl MessageClock {
     /// Takes a position. The caller must log a message with it, or all later ones would wait.
     pub fn take(&self) -> Position {
         Position { term: self.term.load(SeqCst), number: self.next_number.fetch_add(1, SeqCst) }
+    }
+
+    /// The last term in which a message may have bypassed the log, and reached a subscriber that
+    /// can still be connected. It is 0 if there is none.
+    pub fn unlogged_term(&self) -> u64 {
+        self.unlogged_term.load(SeqCst)
+    }
+
+    pub fn raise_unlogged_term(&self, term: u64) {
+        self.unlogged_term.fetch_max(term, SeqCst);
+    }
+
+    /// Call this when no subscriber of an earlier term can return.
+    pub fn forget_unlogged_terms(&self) {
+        self.unlogged_term.store(0, SeqCst);
     }
 
     pub fn expect_subscriber(&self, until_ns: u64) {

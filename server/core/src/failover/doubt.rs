@@ -212,6 +212,9 @@ impl Core {
         };
         let Some(ledger) = tunnel.ledger.as_mut().filter(is_settled) else { return };
         tunnel.lost_term = ledger.term.0;
+        if !tunnel.queue.repeats_publication() {
+            tunnel.first_publishing_term = ledger.began_ns.map_or(0, |_| ledger.term.0);
+        }
         let settlement = tunnel.queue.settle(ledger, connection.replies.begin().0);
         context.counters.add(Counter::RecoveredWrites, settlement.recovered_count);
         context.counters.add(Counter::ResentWrites, settlement.resent_count);

@@ -57,6 +57,11 @@ impl Core {
         let has_split = std::mem::replace(&mut fence.shard_count, shard_count) != shard_count;
         fence.begin_query();
         if has_split {
+            // The same leader goes on, and logs no further bypass.
+            let clock = &self.context.shared.messages;
+            if clock.unlogged_term() >= self.context.first_shard_term.0.max(1) {
+                clock.raise_unlogged_term(term.0);
+            }
             self.tell_all_cores(OutcomeMessage::Split);
         }
         self.tell_all_cores(OutcomeMessage::Term(term));

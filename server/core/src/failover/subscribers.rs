@@ -13,11 +13,13 @@ use engine::number::parse_i64;
 use faults::Fault;
 use replication::ids::Term;
 
+use super::doubt::count_disconnect;
 use crate::connection::Connection;
 use crate::connection::listener::{Mode, parse_tracking};
 use crate::connection::publication::Standing;
 use crate::connection::session::SessionChange;
 use crate::connection::subscriptions::{Cursor, Kind};
+use crate::connection::tunnel::queue::settlement::DoubtCause;
 use crate::connection::tunnel::words::{
     AGAIN, ARRIVED, MOVED, RESUBSCRIBE, RESUME, TRACK, write_command,
 };
@@ -79,17 +81,29 @@ pub(crate) fn obey(core: &mut Core, connection: &mut Connection, args: Args<'_>)
         RESUBSCRIBE => resubscribe(core, connection, args),
         RESUME => connection.closing |= resume(core, connection, args).is_none(),
         TRACK => connection.closing |= resume_tracking(core, connection, args).is_none(),
-        // Unless messages are logged, a subscriber that is still connected may have this one.
+        AGAIN if may_publish_again(core, args) || Fault::PublishedTwice.is_injected() => {}
         AGAIN => {
-            let is_later = number(args, 1).is_some_and(|it| it < core.context.first_shard_term.0);
-            let is_safe = core.pubsub.log_position(&core.context).is_some()
-                || is_later && core.replication.has_only_own_subscribers();
-            connection.closing |= !is_safe && !Fault::PublishedTwice.is_injected()
+            count_disconnect(&mut core.context, connection, DoubtCause::Unlogged);
+            connection.closing = true;
         }
         _ => return false,
     }
     connection.uncount_internal_command();
     true
+}
+
+/// Whether no connected subscriber can have a message of the commands that follow. Those commands
+/// were lost in the terms that `args` names, and the log has no outcome of them.
+fn may_publish_again(core: &Core, args: Args<'_>) -> bool {
+    let Core { context, replication, pubsub, .. } = core;
+    let [last_term, first_term] = [1, 2].map(|at| number(args, at));
+    match pubsub.is_sequenced(context) {
+        true => first_term.is_some_and(|it| it > context.shared.messages.unlogged_term()),
+        false => {
+            last_term.is_some_and(|it| it < context.first_shard_term.0)
+                && replication.has_only_own_subscribers()
+        }
+    }
 }
 
 /// Turns tracking on again. Fails if the client must be disconnected.

@@ -22,8 +22,28 @@ pub enum MessageLogStep {
     Resuming { from: u16, conn: ConnId, subscriptions: Box<Subscriptions> },
     /// `None` if the backlog lacks messages that the subscriber may have missed.
     Resumed(ConnId, Option<Missed>),
-    /// From another node: a query with this id for the position of the next message, or the answer.
-    Clock(NodeId, u64, Option<Position>),
+    /// From another node: a query with this id for the leader's clock, or the answer.
+    Clock(NodeId, u64, Option<ClockReading>),
+}
+
+/// What a node that has skipped entries must know of the messages in them.
+#[derive(Clone, Copy)]
+pub struct ClockReading {
+    /// The messages from this position on are in later entries.
+    pub position: Position,
+    pub unlogged_term: u64,
+}
+
+impl ClockReading {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        [&self.position.encode()[..], &self.unlogged_term.to_le_bytes()].concat()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<ClockReading> {
+        let (position, term) = bytes.split_first_chunk()?;
+        let unlogged_term = u64::from_le_bytes(term.try_into().ok()?);
+        Some(ClockReading { position: Position::decode(*position), unlogged_term })
+    }
 }
 
 pub struct Submission {
@@ -40,6 +60,8 @@ pub enum Record {
     /// Some messages were not logged. A subscriber that was absent meanwhile has a cursor before
     /// this position, and every other subscriber has been told of the position.
     Gap(Position),
+    /// A gap after which messages are delivered without being logged, even to present subscribers.
+    Bypass(Position),
 }
 
 pub struct Missed {

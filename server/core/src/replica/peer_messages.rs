@@ -1,6 +1,5 @@
 //! Dispatches the messages from other nodes that are not Raft messages, by their last byte.
 
-use base::machine::messages::Position;
 use replication::group::NodeId;
 use replication::ids::ShardId;
 
@@ -16,7 +15,7 @@ use crate::mesh::kinds::{
     VALUE_BYTES,
 };
 use crate::mesh::message::Message;
-use crate::mesh::message_log::MessageLogStep;
+use crate::mesh::message_log::{ClockReading, MessageLogStep};
 use crate::mesh::routing::follower_read::{decode, decode_fence};
 use crate::metrics::counters::Counter;
 use crate::store::Store;
@@ -55,9 +54,9 @@ impl Replication {
             FENCE if let Some(step) = decode_fence(from, body) => {
                 context.outbox.send(COORDINATOR, Message::ReadPoint(Box::new(step)))
             }
-            MESSAGE_CLOCK if let Some((id, position)) = body.split_first_chunk() => {
-                let position = position.try_into().ok().map(Position::decode);
-                let step = MessageLogStep::Clock(from, u64::from_le_bytes(*id), position);
+            MESSAGE_CLOCK if let Some((id, reading)) = body.split_first_chunk() => {
+                let reading = ClockReading::decode(reading);
+                let step = MessageLogStep::Clock(from, u64::from_le_bytes(*id), reading);
                 context.outbox.send(COORDINATOR, Message::MessageLog(Box::new(step)))
             }
             EVENTS => self.events.on_message(context, from, body),

@@ -14,6 +14,7 @@ use super::full_disks::fill_followers;
 use super::plan::Plan;
 use super::scripted::{TIMEOUT_NS, check_scene, on_seeds};
 use super::world::World;
+use crate::sim::node::QueuedInput;
 
 /// Each message has its publisher, its round and its place in the round. Those with places 2 and 4
 /// are published together with an increment of the counter `s`.
@@ -260,6 +261,49 @@ fn subscriber_that_has_missed_an_unlogged_message_is_disconnected() {
         }
     };
     check_scene(8, scene, Fault::UnloggedMessageHidden, "lacks a message");
+}
+
+/// The publisher's tunnel breaks after its message has bypassed the log. The disks then have room
+/// again, and the same leader goes on, hands over, or is lost.
+#[test]
+fn unlogged_message_is_not_published_again() {
+    let scene = |seed: u64| {
+        let mut world = start(seed, 3)?;
+        let first = leader(&world);
+        let [follower, third] = [0, 1].map(|at| others(first)[at]);
+        let [subscriber, admin, publisher] =
+            [third, first, follower].map(|at| world.open_client(at));
+        world.run_command(subscriber, "SUBSCRIBE news")?;
+        let links = world.wires.ids();
+        world.run_ok(publisher, "SET a 1")?;
+        let tunnel = tunnels_since(&mut world, &links)[0];
+        fill_followers(&mut world, admin)?;
+        let script = "EVAL return(redis.call('publish','news','once')) 0";
+        world.send_commands(publisher, ["PUBLISH news once", script][seed as usize % 2])?;
+        world.wires.cut = [(first, follower)].into_iter().collect();
+        world.next_reply(subscriber)?;
+        world.machines[follower].paused_until_ns = world.now_ns + 3_300 * MS;
+        (0..2).for_each(|end| world.on_broken(tunnel, end));
+        world.mend()?;
+        world.machines.iter_mut().for_each(|machine| machine.disk_full_until_ns = 0);
+        world.pass_time(3_000 * MS)?;
+        world.run_command(admin, "PUBLISH news logged")?;
+        world.pass_time(100 * MS)?;
+        match seed % 3 {
+            0 => {}
+            1 => world.add_to_all(first, || QueuedInput::Failover),
+            _ => world.stop(first, false, 3_600_000 * MS),
+        }
+        world.pass_time(5_000 * MS)?;
+        assert_eq!(flat(&world.next_reply(subscriber)?), "[message news logged]");
+        let again = world.take_reply(subscriber)?;
+        again.map_or(Ok(()), |again| Err(format!("it arrives twice: {again:?}")))
+    };
+    on_seeds(6, scene).unwrap();
+    for seed in 0..5 {
+        let result = Fault::PublishedTwice.plant_in(|| scene(seed));
+        assert!(result.as_ref().is_err_and(|it| it.contains("twice")), "{seed}: {result:?}");
+    }
 }
 
 /// The subscriber's node is paused for the whole time in which the leaders are spread.

@@ -36,6 +36,8 @@ pub struct Tunnel {
     pub(crate) ledger: Option<ledger::Ledger>,
     /// The term of the last ledger that the log has settled.
     pub(crate) lost_term: u64,
+    /// The first term in which a queued command may have published, or 0 if it logged no messages.
+    pub(crate) first_publishing_term: u64,
     pub(crate) scanner: Scanner,
     pub(crate) observer: UpstreamObserver,
     pub(crate) subscriber: subscriber::UpstreamSubscriber,
@@ -120,7 +122,9 @@ impl Tunnel {
             .write_tracking(out, is_caching_given.unwrap_or(self.observer.is_caching_given));
         out.extend_from_slice(&self.resubscription);
         if self.queue.repeats_publication() {
-            write_command(out, [AGAIN, self.lost_term.to_string().as_bytes()].into_iter());
+            let [last, first] =
+                [self.lost_term, self.first_publishing_term].map(|it| it.to_string());
+            write_command(out, [AGAIN, last.as_bytes(), first.as_bytes()].into_iter());
         }
     }
 

@@ -46,6 +46,8 @@ pub struct ProxiedCommand {
     pub(crate) is_logged: bool,
     /// The command publishes, and changes nothing else. It is sent again unless the log has it.
     pub(crate) publishes: bool,
+    /// The command, or a script that it runs, can publish.
+    pub(crate) may_publish: bool,
     /// The log may lack the command's reply although a later write survives.
     pub(crate) is_unloggable: bool,
     /// The command is CLIENT CACHING.
@@ -170,7 +172,7 @@ impl Queue {
     }
 
     pub(crate) fn repeats_publication(&self) -> bool {
-        self.commands.iter().any(|item| item.publishes && item.is_repeated)
+        self.commands.iter().any(|item| item.may_publish && item.is_repeated)
     }
 
     pub(crate) fn has_logged(&self) -> bool {

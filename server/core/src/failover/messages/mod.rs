@@ -167,7 +167,7 @@ impl Core {
                 self.on_resuming(from, conn, &subscriptions)
             }
             MessageLogStep::Resumed(conn, missed) => self.on_resumed(conn, missed),
-            MessageLogStep::Clock(node, id, position) => self.on_clock(node, id, position),
+            MessageLogStep::Clock(node, id, reading) => self.on_clock(node, id, reading),
         }
     }
 

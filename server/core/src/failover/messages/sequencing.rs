@@ -20,7 +20,7 @@ use crate::context::{Context, authors};
 use crate::core::Core;
 use crate::mesh::kinds::MESSAGE_CLOCK;
 use crate::mesh::lead::LeaderEpoch;
-use crate::mesh::message_log::{MessageLogStep, Record, Submission};
+use crate::mesh::message_log::{ClockReading, MessageLogStep, Record, Submission};
 use crate::mesh::routing::deposition::Author;
 use crate::pubsub::Pubsub;
 use crate::pubsub::directory::Recipients;
@@ -65,7 +65,13 @@ impl Core {
         let clock = &context.shared.messages;
         let was_direct = clock.route() == MessageRoute::Direct;
         clock.begin_term(context.first_shard_term.0);
-        if !std::mem::replace(&mut pubsub.log.backlog.is_start_known, true) {
+        let was_start_known = std::mem::replace(&mut pubsub.log.backlog.is_start_known, true);
+        if replication.has_only_own_subscribers() && !(was_start_known && is_logged) {
+            clock.forget_unlogged_terms();
+        } else if !was_start_known {
+            clock.raise_unlogged_term(context.first_shard_term.0.saturating_sub(1));
+        }
+        if !was_start_known {
             // The start must lie beyond all cursors, which after spread leaders may have this term.
             pubsub.log.backlog.raise_start(clock.take().next());
         }
@@ -171,6 +177,7 @@ impl Core {
     fn stop_logging_messages(&mut self, sequencer: &mut Sequencer) -> Position {
         let Core { context, store, pubsub, .. } = self;
         let gap = context.shared.messages.now().next();
+        context.shared.messages.raise_unlogged_term(context.first_shard_term.0);
         if context.shared.messages.route() == MessageRoute::Logged {
             context.shared.messages.set_route(MessageRoute::Unlogged);
             pubsub.log.backlog.raise_start(gap);
@@ -181,7 +188,7 @@ impl Core {
         }
         *sequencer.unlogged_gap.get_or_insert_with(|| {
             let shard = store.shards.get_mut(SHARD.into()).expect("the shard is held here");
-            record::log_gap(shard, gap);
+            record::log_bypass(shard, gap);
             store.mark_touched(SHARD);
             gap
         })
@@ -190,9 +197,15 @@ impl Core {
     pub(super) fn on_released_records(&mut self, records: Vec<Record>) {
         let (context, log) = (&self.context, &mut self.pubsub.log);
         for record in records {
+            // A position keeps its term through a split, whereas tunnels use that of the shard.
+            if let (Record::Bypass(_), Some(first)) =
+                (&record, self.replication.replicas.get(SHARD))
+            {
+                context.shared.messages.raise_unlogged_term(first.group.term().0);
+            }
             match record {
                 Record::Message(position, publication) => log.backlog.insert(position, publication),
-                Record::Gap(position) => {
+                Record::Gap(position) | Record::Bypass(position) => {
                     log.backlog.raise_start(position);
                     let Some(sequencer) = &mut log.sequencer else { continue };
                     sequencer.released_gap = sequencer.released_gap.max(position);
@@ -270,20 +283,24 @@ impl Core {
     }
 
     /// Handles such a query at the leader, or its answer at the follower.
-    pub(super) fn on_clock(&mut self, node: NodeId, id: u64, answer: Option<Position>) {
+    pub(super) fn on_clock(&mut self, node: NodeId, id: u64, answer: Option<ClockReading>) {
         let Core { context, replication, pubsub: Pubsub { log, .. }, .. } = self;
         match (answer, &mut log.sequencer) {
             (None, Some(sequencer)) => {
-                let now = context.shared.messages.now();
-                sequencer.announce_progress(now);
-                let answer = [&id.to_le_bytes()[..], &now.encode(), &[MESSAGE_CLOCK]].concat();
+                let clock = &context.shared.messages;
+                // Unlogged messages take no positions, but must lie before the follower's start.
+                let position = clock.now().max(sequencer.unlogged_gap.unwrap_or_default());
+                sequencer.announce_progress(position);
+                let reading = ClockReading { position, unlogged_term: clock.unlogged_term() };
+                let answer = [&id.to_le_bytes()[..], &reading.encode(), &[MESSAGE_CLOCK]].concat();
                 replication.links.send(node, ShardId(SHARD), &answer);
             }
             (None, None) => _ = log.early_queries.insert(node, id),
-            (Some(position), _) if log.clock_query.is_some_and(|(asked, _)| asked == id) => {
+            (Some(reading), _) if log.clock_query.is_some_and(|(asked, _)| asked == id) => {
                 log.clock_query = None;
                 log.backlog.is_start_known = true;
-                log.backlog.raise_start(position);
+                log.backlog.raise_start(reading.position);
+                context.shared.messages.raise_unlogged_term(reading.unlogged_term);
             }
             _ => {}
         }

@@ -6,8 +6,8 @@
 //! position := term:u64  number:u64
 //! ```
 //!
-//! The mark has all bits set. The type is 0 for PUBLISH, 2 for SPUBLISH, and 3 for a gap, which
-//! ends after its position.
+//! The mark has all bits set. The type is 0 for PUBLISH, 2 for SPUBLISH, 3 for a gap, and 4 for a
+//! bypass. The last two end after their positions.
 
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ use crate::mesh::message_log::Record;
 
 const MARK: [u8; 8] = [u8::MAX; 8];
 const GAP: u8 = 3;
+const BYPASS: u8 = 4;
 
 pub(crate) fn log_message(shard: &mut Shard, position: Position, publication: &Publication) {
     let (channel, kind) = (publication.channel(), [publication.kind as u8]);
@@ -29,7 +30,15 @@ pub(crate) fn log_message(shard: &mut Shard, position: Position, publication: &P
 }
 
 pub(crate) fn log_gap(shard: &mut Shard, position: Position) {
-    shard.log_outcome(&[&MARK, &[GAP], &position.encode()], true);
+    log_position(shard, GAP, position);
+}
+
+pub(crate) fn log_bypass(shard: &mut Shard, position: Position) {
+    log_position(shard, BYPASS, position);
+}
+
+fn log_position(shard: &mut Shard, kind: u8, position: Position) {
+    shard.log_outcome(&[&MARK, &[kind], &position.encode()], true);
     shard.has_messages = true;
 }
 
@@ -40,8 +49,10 @@ impl Record {
         let (&kind, rest) = outcome.strip_prefix(&MARK)?.split_first()?;
         let (position, rest) = rest.split_first_chunk()?;
         let position = Position::decode(*position);
-        if kind == GAP {
-            return Some(Record::Gap(position));
+        match kind {
+            GAP => return Some(Record::Gap(position)),
+            BYPASS => return Some(Record::Bypass(position)),
+            _ => {}
         }
         let (length, rest) = rest.split_first_chunk()?;
         let (channel, payload) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;

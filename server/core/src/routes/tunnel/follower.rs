@@ -76,6 +76,7 @@ impl Tunnels {
             is_unloggable: blocking || !has_logged_reply(spec),
             sets_caching: spec.is(Property::SetsCaching),
             publishes: publishes(spec),
+            may_publish: can_publish(spec),
             reads: shows_data(spec),
             is_cheap: spec.has(FAST),
             blocking,
@@ -220,6 +221,10 @@ pub(super) fn has_logged_reply(spec: &CommandSpec) -> bool {
         Run::Server(Eval | Publish | Unwatch | Watch) => true,
         _ => spec.is(Property::SetsCaching),
     }
+}
+
+pub(super) fn can_publish(spec: &CommandSpec) -> bool {
+    publishes(spec) || spec.is_script() && !spec.has(READONLY)
 }
 
 pub(super) fn publishes(spec: &CommandSpec) -> bool {

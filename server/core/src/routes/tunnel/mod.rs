@@ -38,8 +38,8 @@ use replication::link::LinkError;
 use replication::link::channel::Channel;
 
 use self::follower::{
-    acts_through_log, affects_tracking, execution_site, has_logged_reply, is_repeatable, publishes,
-    shows_data,
+    acts_through_log, affects_tracking, can_publish, execution_site, has_logged_reply,
+    is_repeatable, publishes, shows_data,
 };
 use self::redirect::redirect_to_leader;
 use self::session::session_of;
@@ -304,6 +304,7 @@ impl Core {
             is_logged,
             is_unloggable: !(specs().all(has_logged_reply) && specs().any(CommandSpec::names_keys)),
             publishes: !harmless && specs().all(|it| is_repeatable(it) || publishes(it)),
+            may_publish: specs().any(can_publish),
             reads: specs().any(shows_data),
             is_cheap: specs().all(|spec| spec.has(FAST)),
             hidden: 1 + commands.len(),
