@@ -193,7 +193,7 @@ impl Defragmenter {
         let mut stats = self.totals;
         if let Some(pass) = &self.pass {
             let DefragCounts { hits, misses, key_hits, key_misses, .. } = pass.defrag.counts;
-            let current_ms = (now_ns - pass.began_ns) / 1_000_000;
+            let current_ms = now_ns.saturating_sub(pass.began_ns) / 1_000_000;
             stats.add(&DefragStats {
                 counts: [hits, misses, key_hits, key_misses],
                 cpu_percent: pass.cpu_percent,

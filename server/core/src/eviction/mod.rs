@@ -351,7 +351,7 @@ impl Memory {
     fn is_yield_overdue(&mut self, awaits_others: bool, now_ns: u64) -> bool {
         let current = (self.account.excess_bytes(), now_ns);
         self.yielding = awaits_others.then(|| self.yielding.map_or(current, |it| it.min(current)));
-        self.yielding.is_some_and(|(_, since_ns)| now_ns - since_ns >= YIELD_NS_MAX)
+        self.yielding.is_some_and(|(_, since_ns)| now_ns.saturating_sub(since_ns) >= YIELD_NS_MAX)
     }
 
     /// Reports this core's usage to the other cores, if it has changed enough.

@@ -56,7 +56,9 @@ impl Core {
                 }
                 self.context.enter_drain_stage(DrainStage::Closing { since_ns: now_ns });
             }
-            DrainStage::Closing { since_ns } => self.close_departing(now_ns - since_ns),
+            DrainStage::Closing { since_ns } => {
+                self.close_departing(now_ns.saturating_sub(since_ns))
+            }
             DrainStage::Done if drain.stop == Stop::AwaitsDrain => {
                 if self.context.has_drained_clients() {
                     self.begin_stop(false);

@@ -42,8 +42,8 @@ impl Timer {
             *self.overdue_since.get_or_insert_with(|| (now_ns, context.host.thread_cpu_ns()));
         let limit_ns = context.config.script_stall_limit_ms.saturating_mul(1_000_000);
         // Check CPU time too, so that an overloaded host does not get the script stopped.
-        let is_stalled =
-            now_ns - since_ns > limit_ns && context.host.thread_cpu_ns() - cpu_ns > limit_ns;
+        let is_stalled = now_ns.saturating_sub(since_ns) > limit_ns
+            && context.host.thread_cpu_ns() - cpu_ns > limit_ns;
         if is_stalled { Pace::Stop } else { Pace::Pause }
     }
 }

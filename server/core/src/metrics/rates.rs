@@ -23,18 +23,23 @@ impl Rates {
     /// Takes a sample. Called several times a second while the core is active.
     pub fn note(&mut self, now_ns: u64, counters: &Counters) {
         // Keep one sample older than the window, for a core that is idle between queries.
-        while self.samples.get(1).is_some_and(|(at_ns, _)| now_ns - at_ns > WINDOW_NS) {
+        while self
+            .samples
+            .get(1)
+            .is_some_and(|(at_ns, _)| now_ns.saturating_sub(*at_ns) > WINDOW_NS)
+        {
             self.samples.pop_front();
         }
         self.samples.push_back((now_ns, counts(counters)));
     }
 
     pub fn per_second(&self, now_ns: u64, counters: &Counters) -> PerSecond {
-        let recent = self.samples.iter().find(|(at_ns, _)| now_ns - at_ns <= WINDOW_NS);
+        let recent =
+            self.samples.iter().find(|(at_ns, _)| now_ns.saturating_sub(*at_ns) <= WINDOW_NS);
         let Some((at_ns, previous)) = recent.or(self.samples.back()) else {
             return PerSecond::default();
         };
-        let seconds = (now_ns - at_ns).max(1_000_000) as f64 / 1e9;
+        let seconds = now_ns.saturating_sub(*at_ns).max(1_000_000) as f64 / 1e9;
         let current = counts(counters);
         // CONFIG RESETSTAT may have reset the counters.
         PerSecond(std::array::from_fn(|index| {
@@ -51,6 +56,13 @@ fn counts(counters: &Counters) -> Counts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clock_that_goes_back_gives_rates_of_zero() {
+        let (mut rates, counters) = (Rates::default(), Counters::default());
+        [9, 8, 7].into_iter().for_each(|second| rates.note(second * 1_000_000_000, &counters));
+        assert_eq!(rates.per_second(0, &counters), PerSecond::default());
+    }
 
     #[test]
     fn rates_cover_only_the_recent_window() {

@@ -75,7 +75,7 @@ impl Replication {
         for order in &mut orders {
             order.unconfirmed.retain(|node| members.contains(node));
             let awaited = Vec::from_iter(order.unconfirmed.intersection(&reachable).copied());
-            order.kill.age_ns = now_ns - order.began_ns;
+            order.kill.age_ns = now_ns.saturating_sub(order.began_ns);
             if awaited.is_empty() || order.kill.age_ns >= lease_duration_ns(context) {
                 let client_ids = std::mem::take(&mut order.client_ids);
                 replies.extend(order.requester.take().map(|requester| (requester, client_ids)));

@@ -71,7 +71,8 @@ impl Replication {
         } else if let Some(since_ns) = since_ns.take()
             && now_ns >= since_ns + OUTAGE_NS_MIN
         {
-            let action = format!("had no leader for {} s", (now_ns - since_ns) / 1_000_000_000);
+            let action =
+                format!("had no leader for {} s", now_ns.saturating_sub(since_ns) / 1_000_000_000);
             self.events.record(context, EventKind::Leader, &action);
         }
     }

@@ -56,7 +56,7 @@ impl Replication {
         if context.config.archive.is_on() || context.system.settings.cluster.archive().is_some() {
             return VersionRaise::Manual;
         }
-        let waited_ms = (context.now.mono_ns - since_ns) / 1_000_000;
+        let waited_ms = context.now.mono_ns.saturating_sub(since_ns) / 1_000_000;
         VersionRaise::InSeconds(delay_ms.saturating_sub(waited_ms).div_ceil(1000))
     }
 }
