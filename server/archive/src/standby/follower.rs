@@ -218,7 +218,10 @@ impl Follower {
             let lane = lanes.iter_mut().find(|it| it.shard == load.shard).expect("it was checked");
             let part = store.require(load.parts.front().ok_or("an image has no parts")?);
             let part = match part {
-                Err(error) if !error.is_gap() && lane.open_batch.is_empty() => {
+                // The lane ends with this step, so a load goes on only if its batches have it all.
+                Err(error)
+                    if !error.is_gap() && lane.open_batch.is_empty() && !lane.begins_load =>
+                {
                     self.load = Some(load);
                     return Err(error);
                 }
