@@ -233,7 +233,10 @@ impl FrozenClient {
         let (done, lost) =
             self.commands.split_at(self.commands.partition_point(|it| it.number <= last_done));
         let (open, is_watching) = self.state_after(done);
-        if !may_run_again(open, lost) {
+        // The push that empties a cache would precede the reply that confirms the protocol.
+        let is_hello = |it: &KeptCommand| matches!(it.server_command(), Some(ServerCommand::Hello));
+        let is_push_early = connection.listens_upstream() && lost.iter().any(is_hello);
+        if !may_run_again(open, lost) || is_push_early {
             return Err(DoubtCause::Unlogged);
         }
         // Other cores refuse commands that arrive after the deposition. Never deliver such a reply.

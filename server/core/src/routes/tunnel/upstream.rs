@@ -229,8 +229,10 @@ impl Tunnels {
         connection: &mut Connection,
         silent: Option<SilentLeader>,
     ) {
-        // A postponed command must not overtake those that were proxied, nor delay resubscribing.
-        if (connection.is_tunnel_busy() || connection.subscribed_upstream)
+        // A postponed command must not overtake those that were proxied, nor the commands that
+        // restore subscriptions and tracking.
+        let listens = connection.subscribed_upstream || connection.listens_upstream();
+        if (connection.is_tunnel_busy() || listens)
             && let Some(command) = connection.waiting.postponed_command().cloned()
         {
             waiting.leave(connection);
