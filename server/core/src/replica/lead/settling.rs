@@ -12,6 +12,7 @@ use replication::group::{Group, NodeId, Role};
 
 use super::Serving;
 use crate::context::Context;
+use crate::mesh::fitness::UnfitReason;
 use crate::replica::Replication;
 use crate::replica::busy::AUDIENCE_INTERVAL_NS;
 use crate::replica::leadership::Mode;
@@ -41,13 +42,15 @@ const FAILURES_REMEMBERED_TAKEOVERS: u64 = 64;
 impl Replication {
     /// Called on each tick.
     pub(crate) fn settle_leadership(&mut self, context: &Context) {
+        let is_isolated =
+            self.membership.unfit_reason(NodeId(context.node.node)) == Some(UnfitReason::Isolated);
         let leadership = &mut self.leadership;
         let may_hang =
             leadership.mode() == Mode::Single && leadership.serving() != Serving::Everything;
         let hung_core = may_hang.then(|| hung_core(context)).flatten();
         let is_unserved = leadership.mode() == Mode::Single && !leadership.is_single_leader();
         let view = leadership.leader_view;
-        let is_leaderless = is_unserved && leadership.is_in_doubt(view.leader);
+        let is_leaderless = is_unserved && leadership.is_in_doubt(view.leader) || is_isolated;
         let settling = &mut leadership.settling;
         let count = |ticks: u64, lasts: bool| if lasts { ticks + 1 } else { 0 };
         settling.elected_ticks = count(settling.elected_ticks, is_unserved && view.is_own);
@@ -60,7 +63,8 @@ impl Replication {
         settling.hung_ticks = count(settling.hung_ticks, hung_core.is_some());
         if let Some(core) = hung_core.filter(|_| settling.hung_ticks > HUNG_TICKS_MAX) {
             // Resign, since a hand-over needs the hung core to confirm that it has stopped serving.
-            self.resign_shards(context, 0, &format!("core {core} of this node hangs"));
+            let cause = &format!("core {core} of this node hangs");
+            self.resign_shards(context, cause, |_, _, _| true);
         } else if settling.leaderless_ticks > LEADERLESS_TICKS_MAX {
             settling.leaderless_ticks = 0;
             self.resign_stray_shards(context);
@@ -71,18 +75,36 @@ impl Replication {
 
     /// Resigns all shards except shard 0. The leader of shard 0 may be alive behind a broken link,
     /// and cannot win these shards while their other voters follow this node.
+    ///
+    /// With spread leaders, a shard stays unless another voter is known to reach that leader. Such
+    /// a voter has not got the shard by a hand-over if it is drained.
     fn resign_stray_shards(&mut self, context: &Context) {
         if !Fault::StrayShardsKept.is_injected() {
             let cause =
                 "this node cannot reach a leader of shard 0. Check the network between the nodes";
-            self.resign_shards(context, 1, cause);
+            self.resign_shards(context, cause, |this, shard, group| {
+                let is_connected = |node: &NodeId| {
+                    node.0 != context.node.node
+                        && this.links.is_heard(*node)
+                        && this.membership.unfit_reason(*node) < Some(UnfitReason::Isolated)
+                };
+                let is_spread = this.leadership.mode() == Mode::PerShard;
+                shard > 0 && (!is_spread || group.members().voters.iter().any(is_connected))
+            });
         }
     }
 
-    /// Resigns this core's shards from `first_shard` on, and leaves their elections to other nodes.
-    fn resign_shards(&mut self, context: &Context, first_shard: u16, cause: &str) {
+    /// Resigns the chosen shards of this core, and leaves their elections to other nodes.
+    fn resign_shards(
+        &mut self,
+        context: &Context,
+        cause: &str,
+        is_chosen: impl Fn(&Replication, u16, &Group) -> bool,
+    ) {
         let can_resign = |shard: u16, group: &Group| {
-            shard >= first_shard && group.role() == Role::Leader && group.members().voters.len() > 1
+            group.role() == Role::Leader
+                && group.members().voters.len() > 1
+                && is_chosen(self, shard, group)
         };
         let led = self.replicas.iter().filter(|(shard, it)| can_resign(*shard, &it.group));
         for shard in led.map(|(shard, _)| shard).collect::<Vec<_>>() {
