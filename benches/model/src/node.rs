@@ -80,6 +80,7 @@ pub(crate) fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
             can_move_clients: false,
             keyring: || None,
             link_credential: None,
+            file_watch: None,
         })
     };
     let starts = deal_out(&config, recovered, log, id << 32, host);

@@ -1,11 +1,12 @@
 //! A data digest, independent of encoding, insertion order and machine. It is defined in
 //! `effect/FORMAT.md`. No stored data depends on it.
 
+use std::collections::hash_map::{Entry, HashMap};
 use std::fmt;
 use std::ops::BitXorAssign;
 
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use super::entry::ValueRef;
 use super::seam::Head;
@@ -112,26 +113,63 @@ fn with_deliveries<'a>(mut edit: Edit<'a>, packed: &'a [u8]) -> Edit<'a> {
 /// # Panics
 /// If a cold value cannot be read.
 pub fn digest_of_database(shard: &Shard, db: u16) -> Digest {
-    try_digest_of_database(shard, db).expect("all values are readable")
+    try_digest_of_database(shard, db, None).expect("all values are readable")
 }
 
 /// Covers all databases of a shard, as `try_digest_of_database` does for one.
 pub fn try_digest_of_shard(shard: &Shard) -> Result<Digest, String> {
+    sum_databases(shard, None)
+}
+
+/// The digests of cold values by the hashes of their records, for a caller that compares the same
+/// shards again and again. Each record is still read and verified, but decoded only once.
+#[derive(Default)]
+pub struct DigestCache(HashMap<u128, Digest>);
+
+impl DigestCache {
+    /// As [`try_digest_of_shard`].
+    pub fn try_digest_of_shard(&mut self, shard: &Shard) -> Result<Digest, String> {
+        sum_databases(shard, Some(self))
+    }
+
+    /// `checksum` is the one that decoding compares with the record.
+    pub(crate) fn get_or_compute(
+        &mut self,
+        checksum: u32,
+        record: &[u8],
+        compute: impl FnOnce(&[u8]) -> Result<Digest, String>,
+    ) -> Result<Digest, String> {
+        Ok(match self.0.entry(xxh3_128_with_seed(record, checksum.into())) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(place) => *place.insert(compute(record)?),
+        })
+    }
+}
+
+fn sum_databases(shard: &Shard, mut cache: Option<&mut DigestCache>) -> Result<Digest, String> {
     let mut sum = Digest::default();
     for (db, _) in shard.databases() {
-        sum ^= try_digest_of_database(shard, db)?;
+        sum ^= try_digest_of_database(shard, db, cache.as_deref_mut())?;
     }
     Ok(sum)
 }
 
 /// Covers all keys of one database in a shard, including expiry times. Blocks to read cold values.
-fn try_digest_of_database(shard: &Shard, db: u16) -> Result<Digest, String> {
+fn try_digest_of_database(
+    shard: &Shard,
+    db: u16,
+    cache: Option<&mut DigestCache>,
+) -> Result<Digest, String> {
     let mut sum = Digest::default();
-    shard.for_each_value(db, |head, value| sum ^= digest_of_key(head, value))?;
+    shard.for_each_digest(db, cache, |head, value| sum ^= with_head(head, value))?;
     Ok(sum)
 }
 
-pub fn digest_of_key(Head { db, expires_at_ms, key }: Head<'_>, value: ValueRef<'_>) -> Digest {
+pub fn digest_of_key(head: Head<'_>, value: ValueRef<'_>) -> Digest {
+    with_head(head, digest_of_value(value))
+}
+
+fn with_head(Head { db, expires_at_ms, key }: Head<'_>, value: Digest) -> Digest {
     let at_ms = expires_at_ms.unwrap_or(-1).to_le_bytes();
-    Digest::of(&[&db.to_le_bytes(), key, &at_ms, &digest_of_value(value).bytes()])
+    Digest::of(&[&db.to_le_bytes(), key, &at_ms, &value.bytes()])
 }

@@ -12,7 +12,7 @@
 //! | search | `divide_indexes`, `unindexed_child_keys` | follow a split |
 //! | search | `index_bytes` | counts the memory of indexes |
 //! | tiering | `on_keys_moved` | restarts the sweeps after SWAPDB or a split |
-//! | tiering | `may_have_cold_values`, `for_each_value` | find and read values on disk |
+//! | tiering | `may_have_cold_values`, `for_each_digest` | find and read values on disk |
 
 pub(super) use crate::checkpoint::export::Export;
 pub(super) use crate::checkpoint::record::Head;

@@ -8,6 +8,7 @@ use crate::checkpoint::record::Head;
 use crate::effect::decode::Effect;
 use crate::error::{CommandError, CommandResult};
 use crate::hash::Hasher64;
+use crate::keyspace::digest::{Digest, DigestCache, digest_of_value};
 use crate::keyspace::{Entry, Shard, Shards, Space, ValueRef};
 use crate::limits::{TIER_BATCH_BYTES, TIER_BATCH_VALUES};
 use crate::settings::Settings;
@@ -178,19 +179,24 @@ impl Shard {
         error.map_or(Ok(()), Err)
     }
 
-    /// Visits all keys of a database. Blocks to read the cold values in file order; they stay cold.
-    pub(crate) fn for_each_value(
+    /// Visits all keys of a database, each with the digest of its value. Blocks to read the cold
+    /// values in file order; they stay cold.
+    pub(crate) fn for_each_digest(
         &self,
         db: u16,
-        mut visit: impl FnMut(Head<'_>, ValueRef<'_>),
+        mut cache: Option<&mut DigestCache>,
+        mut visit: impl FnMut(Head<'_>, Digest),
     ) -> Result<(), String> {
         let (table, mut cold) = (&self.database(db).table, Vec::new());
-        let mut visit = |entry: &Entry, holder: &Entry| {
-            holder.resident().map(|value| {
-                visit(Head { db, expires_at_ms: entry.expires_at_ms(), key: entry.key() }, value)
-            })
+        let mut visit = |entry: &Entry, digest| {
+            visit(Head { db, expires_at_ms: entry.expires_at_ms(), key: entry.key() }, digest)
         };
-        cold.extend(table.iter().filter(|entry| visit(entry, entry).is_none()));
+        for entry in table.iter() {
+            match entry.resident() {
+                Some(value) => visit(entry, digest_of_value(value)),
+                None => cold.push(entry),
+            }
+        }
         cold.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.slot().and_then(Slot::id)));
         while let Some(tier) = self.tier.as_ref().filter(|_| !cold.is_empty()) {
             let mut batch = Vec::new();
@@ -213,10 +219,16 @@ impl Shard {
                 &Vec::from_iter(batch.iter().map(|it| &it.1)),
                 |at, content| {
                     let (entry, reference) = &batch[at];
-                    match content.and_then(|it| {
-                        reference.entry_of(b"", &it, &EncodingLimits::default(), table.hasher())
+                    let decode = |content: &[u8]| {
+                        let limits = &EncodingLimits::default();
+                        let loaded = reference.entry_of(b"", content, limits, table.hasher())?;
+                        Ok(loaded.resident().map(digest_of_value).unwrap_or_default())
+                    };
+                    match content.and_then(|it| match &mut cache {
+                        Some(cache) => cache.get_or_compute(reference.summary.digest, &it, decode),
+                        None => decode(&it),
                     }) {
-                        Ok(loaded) => _ = visit(entry, &loaded),
+                        Ok(digest) => visit(entry, digest),
                         Err(error) => {
                             reference.file().report_damage();
                             result = Err(error)

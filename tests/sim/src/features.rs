@@ -7,7 +7,6 @@ use std::cell::Cell;
 use std::fmt;
 use std::str::FromStr;
 
-/// A feature that no other crate names is a constant of [`Features`] instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// Active once cores have shared a write.
@@ -38,10 +37,22 @@ pub enum Feature {
     Sessions,
     /// Active once the number of a node's active cores has changed.
     ActiveCores,
+    /// Active once a reply was checked while several later requests were in flight.
+    SharedConnections,
+    /// Active once a node without a vote has answered a read.
+    ReadReplica,
+    /// Active once a command has waited for its user's rate.
+    UserLimits,
+    /// Active once a transaction has changed a value of each extension type.
+    DataTypes,
+    /// Active once a command or an entry has run on a thread.
+    LargeValues,
+    /// Active once a pipeline of an operator was answered.
+    OperatorCommands,
 }
 
-/// In the order of the bits of [`Features`]: first the variants of [`Feature`], then the constants.
-const NAMES: [&str; 15] = [
+/// In the order of the variants of [`Feature`].
+const NAMES: [&str; 20] = [
     "journal",
     "ordered-writes",
     "encryption",
@@ -57,6 +68,11 @@ const NAMES: [&str; 15] = [
     "sessions",
     "active-cores",
     "shared-connections",
+    "read-replica",
+    "user-limits",
+    "data-types",
+    "large-values",
+    "operator-commands",
 ];
 
 /// A set of features. As text, their names with commas between them.
@@ -82,8 +98,6 @@ impl Features {
     pub(crate) const ALL: Features = Features((1 << NAMES.len()) - 1);
     /// A server with default settings on a virtual disk.
     pub(crate) const DEFAULT: Features = Features::of(&[Feature::Journal, Feature::OrderedWrites]);
-    /// Active once a reply was checked while several later requests were in flight.
-    pub(crate) const SHARED_CONNECTIONS: Features = Features(1 << 14);
 
     pub(crate) const fn of(features: &[Feature]) -> Features {
         match features {
@@ -152,7 +166,7 @@ impl Selection {
     }
 
     pub(crate) fn shares_connections(self) -> bool {
-        self.features.is_some_and(|features| features.includes(Features::SHARED_CONNECTIONS))
+        self.has(Feature::SharedConnections)
     }
 }
 
@@ -191,10 +205,10 @@ impl fmt::Display for Features {
 impl FromStr for Features {
     type Err = String;
 
-    /// `all` stands for every feature.
+    /// `all` stands for every feature except `read-replica`, which excludes two others.
     fn from_str(text: &str) -> Result<Features, String> {
         if text == "all" {
-            return Ok(Features::ALL);
+            return Ok(Features::ALL.without(Features::of(&[Feature::ReadReplica])));
         }
         let find = |name| {
             let bit = NAMES.iter().position(|known| *known == name);

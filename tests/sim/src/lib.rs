@@ -7,6 +7,7 @@
 //! - [`planted`]: deliberate bugs, which show that the simulators would find real ones.
 //! - `rot`: every byte of a data directory damaged, one at a time.
 
+mod agenda;
 pub mod cluster_sim;
 pub mod features;
 #[cfg(test)]

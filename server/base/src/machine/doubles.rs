@@ -31,6 +31,7 @@ pub struct FakeHost {
     pub can_move_clients: bool,
     pub keyring: fn() -> Option<&'static Keyring>,
     pub link_credential: Option<Credential>,
+    pub file_watch: Option<Arc<FileWatch>>,
 }
 
 impl Host for FakeHost {
@@ -105,12 +106,16 @@ impl Host for FakeHost {
         None
     }
 
-    fn file_stamp(&self, _path: &Path) -> io::Result<Option<FileStamp>> {
-        Ok(Some(FileStamp::default()))
+    /// Every file is unchanged. The size of a segment is unknown, since a watch would compare it.
+    fn file_stamp(&self, path: &Path) -> io::Result<Option<FileStamp>> {
+        match self.file_watch.is_some() && path.extension().is_some_and(|it| it == "log") {
+            true => Err(io::ErrorKind::Unsupported.into()),
+            false => Ok(Some(FileStamp::default())),
+        }
     }
 
     fn file_watch(&self) -> Option<Arc<FileWatch>> {
-        None
+        self.file_watch.clone()
     }
 
     fn note_stop_asked(&self) {}

@@ -7,7 +7,6 @@ use base::config::Config;
 use base::config::cluster::Cluster;
 use base::machine::io::ConnId;
 use engine::keyspace::Shard;
-use engine::keyspace::digest::{Digest, try_digest_of_shard};
 use replication::group::roster::Roster;
 use replication::group::{Members, NodeId, Role};
 use replication::ids::{Index, Term};
@@ -15,8 +14,10 @@ use replication::link::hello::DirectoryId;
 use replication::version::Version;
 
 use super::Core;
+use crate::connection::waiting::Waiting;
 use crate::metrics::counters::Counter;
 use crate::replica::events::history;
+use crate::replica::leadership::Mode;
 use crate::replica::shard::ReplicaState;
 use crate::store::custody::Holder;
 
@@ -214,6 +215,16 @@ impl<'a> Inspection<'a> {
         self.0.context.counters.doubt_disconnects()
     }
 
+    /// Whether this node knows of a message that has bypassed the log.
+    pub fn knows_unlogged_message(self) -> bool {
+        self.0.context.shared.messages.unlogged_term() > 0
+    }
+
+    /// Whether a client of this core waits for its user's `maxrate`.
+    pub fn delays_for_rate(self) -> bool {
+        self.0.clients.connections.iter().any(|it| matches!(it.waiting, Waiting::Rate { .. }))
+    }
+
     /// Commands that this core has sent to others.
     pub fn forwarded(self) -> u64 {
         self.0.context.counters.get(Counter::Forwarded)
@@ -249,9 +260,9 @@ impl<'a> Inspection<'a> {
         self.0.replication.catch_up.caught().map(|(_, caught)| caught.log_bytes).sum()
     }
 
-    /// The applied index of a shard, and the digest of all its databases. `None` while the shard
-    /// has uncommitted changes or is lent out.
-    pub fn memory(self, shard: u16) -> Option<(Index, Digest)> {
+    /// The applied index of a shard, and its data. `None` while the shard has uncommitted changes
+    /// or is lent out.
+    pub fn memory(self, shard: u16) -> Option<(Index, &'a Shard)> {
         let replica = self.0.replication.replicas.get(shard)?;
         let shard_data =
             self.0.store.shards.get(usize::from(shard)).filter(|_| !replica.group.is_vacant())?;
@@ -259,7 +270,7 @@ impl<'a> Inspection<'a> {
         if replica.is_executing() && (has_unapplied || !shard_data.effects.is_empty()) {
             return None;
         }
-        Some((replica.applied, try_digest_of_shard(shard_data).expect("all values are readable")))
+        Some((replica.applied, shard_data))
     }
 
     /// Whether the balancer, on the coordinator core, is moving this shard.
@@ -308,7 +319,7 @@ impl<'a> Inspection<'a> {
     pub fn following_role(self) -> Option<u64> {
         let Core { context, replication, .. } = self.0;
         let follows = context.system.role.standby().is_some()
-            && replication.leadership.mode() == crate::replica::leadership::Mode::PerShard
+            && self.has_spread_leaders()
             && replication.has_current_role(context);
         follows.then_some(context.system.role.revision)
     }
@@ -340,13 +351,22 @@ impl<'a> Inspection<'a> {
 
     /// The clients whose finished replies stay here although they could be sent, each with the
     /// bytes that it has received and sent. Replies that wait for a lease are still due to be sent.
-    /// Those of a frozen client could be stale, since its leader has lost the lease.
     pub fn kept_replies(self) -> impl Iterator<Item = (ConnId, u64, u64)> {
         let connections = self.0.clients.connections.iter();
         connections
             .filter(|it| it.replies.has_ready() && !it.replies.is_sending())
-            .filter(|it| !it.dirty && !it.sync.is_running && !it.replies.kept.is_frozen)
+            .filter(|it| !it.dirty && !it.sync.is_running)
             .map(|it| (it.id, it.bytes_in, it.bytes_out))
+    }
+
+    /// The clients whose commands wait for the end of this core's deposition.
+    pub fn frozen_clients(self) -> impl Iterator<Item = ConnId> {
+        self.0.deposition.iter().flat_map(|it| it.frozen_clients())
+    }
+
+    /// Whether this core routes commands to a leader for each shard.
+    pub fn has_spread_leaders(self) -> bool {
+        self.0.replication.leadership.mode() == Mode::PerShard
     }
 
     /// Describes why or when the core wakes next.

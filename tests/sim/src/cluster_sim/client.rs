@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use super::disconnects::Baseline;
 use super::holders::WaitBaseline;
 use super::operation::Operation;
 use super::rights::Actor;
@@ -60,6 +61,9 @@ pub struct Client {
     pub cache: Option<Cache>,
     pub actor: Option<Actor>,
     pub(super) role: Option<Role>,
+    /// With a role: its node's counts when it connected, and when it last got bytes.
+    pub(super) baseline: Baseline,
+    pub(super) heard_ns: u64,
     received: Vec<u8>,
     /// Operations answered so far, for detecting timeouts.
     pub answers: u64,

@@ -98,13 +98,13 @@ pub(crate) fn of_node(
     super::founder::configure(&mut config, plan, number);
     super::documents::configure(&mut config, plan);
     config.access.omits_events = !plan.events;
-    if matches!(plan.seed % 7, 2 | 3) && !plan.retimed {
+    if plan.has_large_commands && !plan.retimed {
         config.large.command_elements = 1;
     }
     if plan.all_huge {
         config.large.huge_elements_min = 1;
     }
-    if plan.seed % 11 == 5 {
+    if plan.has_large_strings {
         config.large.string_bytes = 1;
     }
     configure_features(&mut config, plan, number);

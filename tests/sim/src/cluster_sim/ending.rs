@@ -11,6 +11,8 @@ use crate::sim::node::Node;
 
 /// Virtual time that clients have under faults.
 const FAULTS_NS_MAX: u64 = 40_000_000_000;
+/// That time multiplied by the cores of a node. Idle cores would take most of a wide run's time.
+const FAULTS_CORE_NS_MAX: u64 = 4 * FAULTS_NS_MAX;
 /// A write must succeed this soon after the faults cease: nodes restart within two seconds,
 /// connections time out within five, then there is an election.
 const PROGRESS_NS_MAX: u64 = 15_000_000_000;
@@ -35,8 +37,9 @@ const LATENCY_AFTER_MOVE_NS_MAX: u64 = 5_000_000_000;
 impl World {
     /// Runs the workload under faults, ends the faults, and makes all final checks.
     pub fn live(&mut self) -> Result<(), String> {
+        let until_ns = FAULTS_NS_MAX.min(FAULTS_CORE_NS_MAX / u64::from(self.plan.cores));
         while (self.left > 0 || self.is_growing || self.is_healing || self.splits_into.is_some())
-            && self.now_ns < FAULTS_NS_MAX
+            && self.now_ns < until_ns
         {
             self.step()?;
         }
@@ -70,6 +73,7 @@ impl World {
         Feature::Splits.mark_active_if(self.outcome.splits > 0);
         Feature::SpreadLeaders.mark_active_if(self.outcome.spread > 0);
         Feature::Archive.mark_active_if(self.outcome.restored > 0);
+        Feature::ReadReplica.mark_active_if(self.outcome.read_replica_reads > 0);
         let has_led =
             |is_deviant| self.leaders.values().any(|it| deviates(*it, &self.plan) == is_deviant);
         Feature::MixedSettings.mark_active_if(has_led(true) && has_led(false));
@@ -98,6 +102,7 @@ impl World {
         self.run_until(SETTLE_NS_MAX, "leases", |world| world.now_ns >= leases_valid_ns)?;
         self.audit()?;
         self.audit_caches()?;
+        self.audit_sessions()?;
         self.audit_shared_clients()?;
         self.outcome.received += self.checkpoints_received();
         for machine in &self.machines {
@@ -107,6 +112,8 @@ impl World {
             let expired = (0..node.cores()).map(|core| node.core(core).see().keys_gone().0);
             self.outcome.expired += expired.sum::<u64>();
         }
+        self.audit_operator_clients()?;
+        self.await_repairs()?;
         self.start_all_again()?;
         // A corrupt node may be detected only at this restart.
         self.await_members("members after a start")?;
@@ -182,7 +189,10 @@ impl World {
             let replica = node.core(core).see().replica(shard)?;
             let settled = replica.applied == replica.last && replica.committed == replica.last;
             settled.then_some((replica.term, replica.last))
-        }) && self.do_members_agree(|node, core, shard| node.core(core).see().memory(shard))
+        }) && self.do_members_agree(|node, core, shard| {
+            let (index, data) = node.core(core).see().memory(shard)?;
+            Some((index, super::archives::digest_of(data)))
+        })
     }
 
     fn await_members(&mut self, awaited: &str) -> Result<(), String> {
@@ -219,7 +229,7 @@ impl World {
     }
 
     /// The checkpoints that the running nodes have received since their starts.
-    fn checkpoints_received(&self) -> u64 {
+    pub(super) fn checkpoints_received(&self) -> u64 {
         (0..self.machines.len()).map(|machine| self.checkpoints_received_by(machine)).sum()
     }
 

@@ -146,8 +146,9 @@ mod tests {
 
     use super::super::bounds::MS;
     use super::super::plan::Plan;
-    use super::super::regressions::{key_in, serving_machine};
+    use super::super::regressions::serving_machine;
     use super::super::scripted::{check_scene, quiet_plan};
+    use super::super::spread::key_in;
     use super::*;
     use crate::sim::client::Reply;
 

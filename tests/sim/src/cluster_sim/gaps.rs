@@ -3,7 +3,7 @@
 //! Each gap is judged in the step that records it. A cause counts only at a node that had entries
 //! after the last restorable cut at the time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use archive::catalogue::{Catalogue, End, Head};
@@ -17,11 +17,13 @@ pub(super) struct Gaps {
     checked: Option<Catalogue>,
     /// By shard: the last entry that some node was allowed to discard before its upload.
     expendable: BTreeMap<u16, u64>,
+    /// The machines that were allowed to discard entries after their last turns.
+    pressed: BTreeSet<usize>,
 }
 
 impl World {
-    /// Call after each turn of the machine.
-    pub(super) fn note_gap_causes(&mut self, machine: usize) {
+    /// Call after each turn of the core.
+    pub(super) fn note_gap_causes(&mut self, machine: usize, core: u16) {
         let host = &self.machines[machine];
         let Some(node) = host.node().filter(|_| self.plan.archives) else { return };
         let config = &host.config;
@@ -29,10 +31,19 @@ impl World {
         // The last two segments stay in any case.
         let older_bytes = segments.max().unwrap_or(0).saturating_sub(2) * config.log_segment_bytes;
         if older_bytes <= config.archive.log_bytes && !is_disk_low(host) {
+            self.gaps.pressed.remove(&machine);
             return;
         }
+        // From then on, a turn changes only the replicas of its own core.
+        let is_new = self.gaps.pressed.insert(machine);
         for shard in 0..host.shards() {
-            let replica = node.core(host.home_of(shard)).see().replica(shard);
+            let replica = match node.core(core).see().replica(shard) {
+                None if is_new || host.config.cluster.is_none() => {
+                    node.core(host.home_of(shard)).see().replica(shard)
+                }
+                None => continue,
+                own => own,
+            };
             let last = self.gaps.expendable.entry(shard).or_default();
             *last = replica.map_or(u64::MAX, |it| it.last.0).max(*last);
         }

@@ -8,6 +8,7 @@
 use engine::rng::Rng;
 
 use super::plan::Plan;
+use super::spread::key_in;
 use super::wires::End;
 use super::world::{Event, World};
 use crate::sim::client::Reply;
@@ -20,8 +21,9 @@ const LEADER_WAIT_NS: u64 = 3_500 * MS;
 const PROBE_PERIOD_NS: u64 = 50 * MS;
 
 /// A client that writes again and again, and reconnects to the same machine.
-struct Prober {
+struct Prober<'a> {
     machine: usize,
+    command: &'a str,
     client: Option<usize>,
     asked_ns: Option<u64>,
 }
@@ -35,7 +37,15 @@ impl World {
             return Ok(());
         }
         let rng = &mut Rng::new(seed ^ 0x1A57_1265);
+        if self.plan.spreads && rng.below(4) > 0 {
+            self.spread_again()?;
+        }
         (1..members.len()).for_each(|at| members.swap(at, rng.below(at as u64 + 1) as usize));
+        // The connected majority includes a majority of the probed shard's voters.
+        let shard = rng.below(self.plan.shards.into()) as u16;
+        let voters = self.voters_of(shard);
+        let own = Vec::from_iter(members.iter().copied().filter(|it| voters.contains(it)));
+        members.sort_by_key(|machine| !own[..own.len() / 2 + 1].contains(machine));
         let (majority, minority) = members.split_at(members.len() / 2 + 1);
         let (is_total, mut cut) = (rng.below(3) == 0, Vec::new());
         for (at, one) in minority.iter().enumerate() {
@@ -59,28 +69,38 @@ impl World {
             // The round trip stays below half an election timeout.
             self.peer_distance_ns = rng.below(self.timeouts.now_ms * MS / 4);
         }
-        self.check_lasting_fault(&cut, restarted, downtime_ns)?;
+        self.probe_lasting_fault(shard, &cut, restarted, downtime_ns)?;
         self.outcome = outcome;
         Ok(())
     }
 
-    /// Cuts these links for good, and kills one machine, which returns after `downtime_ns`. Returns
-    /// the longest time without a write, counted from that return.
+    /// As [`World::probe_lasting_fault`] with the first shard.
+    #[cfg(test)]
     pub(super) fn check_lasting_fault(
         &mut self,
         cut: &[(usize, usize)],
         restarted: Option<usize>,
         downtime_ns: u64,
     ) -> Result<u64, String> {
-        let prober = |machine| Prober { machine, client: None, asked_ns: None };
+        self.probe_lasting_fault(0, cut, restarted, downtime_ns)
+    }
+
+    /// Cuts these links for good, and kills one machine, which returns after `downtime_ns`. Returns
+    /// the longest time without a write to the shard, counted from that return.
+    fn probe_lasting_fault(
+        &mut self,
+        shard: u16,
+        cut: &[(usize, usize)],
+        restarted: Option<usize>,
+        downtime_ns: u64,
+    ) -> Result<u64, String> {
+        let command = &format!("SET {}probe 1", key_in(shard, self.plan.shards));
+        let prober = |machine| Prober { machine, command, client: None, asked_ns: None };
         let mut members = self.members();
         if members.is_empty() {
             members.extend(0..self.plan.nodes as usize);
         }
-        let mut probers: Vec<Prober> = members.into_iter().map(prober).collect();
-        // With spread leaders, each shard has a majority of its own.
-        let is_spread = |it: &crate::sim::node::Node| it.core(0).see().roster().layout.is_spread();
-        let must_serve = !self.machines.iter().filter_map(|it| it.node()).any(is_spread);
+        let mut probers: Vec<Prober<'_>> = members.into_iter().map(prober).collect();
         let timeout_ns = self.timeouts.now_ms * MS;
         let service_ns_max = LINK_TIMEOUT_NS + 20 * timeout_ns;
         let reply_ns_max = LINK_TIMEOUT_NS + LEADER_WAIT_NS + (6 * timeout_ns).max(1_500 * MS);
@@ -95,11 +115,11 @@ impl World {
         let mut served_ns = self.now_ns + restarted.map_or(0, |_| downtime_ns);
         let (until_ns, mut longest_ns) = (served_ns + LINK_TIMEOUT_NS, 0);
         let mut waiting_since_ns = 0;
-        while waiting_since_ns < until_ns || must_serve && served_ns < until_ns {
+        while waiting_since_ns < until_ns || served_ns < until_ns {
             longest_ns = longest_ns.max(self.now_ns.saturating_sub(served_ns));
             if self.probe(&mut probers, reply_ns_max)? {
                 served_ns = served_ns.max(self.now_ns);
-            } else if must_serve && longest_ns > service_ns_max {
+            } else if longest_ns > service_ns_max {
                 let (waited_ms, sight) = (longest_ns / MS, self.sight());
                 return Err(format!(
                     "a connected majority has served no write for {waited_ms} ms, with the cuts \
@@ -129,7 +149,7 @@ impl World {
     }
 
     /// Lets each prober take a step, and some time pass. Returns whether a leader has answered.
-    fn probe(&mut self, probers: &mut [Prober], reply_ns_max: u64) -> Result<bool, String> {
+    fn probe(&mut self, probers: &mut [Prober<'_>], reply_ns_max: u64) -> Result<bool, String> {
         let mut is_served = false;
         for prober in probers {
             if let Some((client, asked_ns)) = prober.client.zip(prober.asked_ns) {
@@ -155,7 +175,7 @@ impl World {
             if self.machines[prober.machine].is_up() {
                 let open = prober.client.filter(|client| self.clients[*client].wire.is_some());
                 let client = open.unwrap_or_else(|| self.open_client(prober.machine));
-                self.send_commands(client, "SET {probe} 1")?;
+                self.send_commands(client, prober.command)?;
                 prober.client = Some(client);
                 prober.asked_ns = Some(self.now_ns);
             }

@@ -86,6 +86,7 @@ pub struct Machine {
     pub versions: Vec<(u32, Version)>,
     /// Cut incoming peer traffic once a hand-over begins.
     pub deaf_when_handing_over: bool,
+    pub(super) changes: super::disconnects::Changes,
     /// The current process has received SIGTERM.
     pub told_to_stop: bool,
     /// Number of address changes.
@@ -116,6 +117,10 @@ pub struct Machine {
     pub spoilt: BTreeMap<(u16, String), u64>,
     /// The disk has flipped bits. `is_lost` is set once that prevents a start.
     pub is_rotten: bool,
+    /// The node learns of damaged files while it runs, and rewrites them.
+    is_watched: bool,
+    /// The node has reported that it has rewritten all of them, so no start may be refused.
+    pub(super) is_repaired: bool,
     /// Its value files cannot be read, so its shards have no digest.
     pub(super) has_damaged_values: bool,
     /// Consecutive self-scheduled turns that did nothing.
@@ -169,6 +174,7 @@ impl Machine {
             voids: vec![0; shards],
             versions: vec![(0, Version(1)); shards],
             deaf_when_handing_over: false,
+            changes: Default::default(),
             told_to_stop: false,
             address_changes: 0,
             hosts: hosts.clone(),
@@ -186,6 +192,8 @@ impl Machine {
             spoiling: None,
             spoilt: BTreeMap::new(),
             is_rotten: false,
+            is_watched: plan.watches_files,
+            is_repaired: false,
             has_damaged_values: false,
             spins: 0,
             is_lost: false,
@@ -288,6 +296,7 @@ impl Machine {
         disk.splits = self.metadata.split_history();
         disk.splits.last.iter().for_each(|it| self.set_shards(it.point.shards as u16));
         disk.journal = self.journal.clone();
+        disk.is_watched = self.is_watched;
         self.metadata = Arc::new(self.metadata.begin(self.start));
         let encrypts = self.encrypts;
         // A key is lost and copied with its directory.

@@ -187,6 +187,8 @@ impl World {
         let settled = (self.joining.is_none() || full)
             && self.to_replace == 0
             && !self.is_growing
+            // A read replica never counts as joining, and the leader lists it with some delay.
+            && goal.roster.nodes.len() == members.len()
             && goal.joining().next().is_none()
             && self.has_current_addresses(&goal.roster)
             && goal.roster.nodes.iter().all(|member| member.duty != Duty::Leaving);

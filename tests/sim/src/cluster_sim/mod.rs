@@ -6,6 +6,7 @@
 //! - [`world`]: the event loop; [`network`] and [`nodes`]: its events. [`ending`]: final checks.
 //! - [`faults`]: fault injection. [`rot`]: bit rot. [`spoiling`]: checkpoint I/O errors.
 //!   [`clocks`]: clock jumps. [`pins`]: lost node keys. [`wipes`]: lost data directories.
+//! - `scrubs`: a running node rewrites damaged files.
 //! - `long_turns`: busy cores. `lasting_faults`: progress while links stay cut.
 //! - [`healing`]: a lost node is replaced without an operator.
 //! - Operator actions: [`timeouts`] (election timeout), [`members`], [`upgrades`], [`lone`]
@@ -17,8 +18,10 @@
 //! - `chains`: the order of a connection's writes and reads. `feature_probes`: clients for
 //!   eviction and event streams. `sessions`: clients whose replies must equal a lone server's.
 //!   `shared_clients`: clients that send their requests without waiting for replies.
+//!   `operator_commands`: clients that inspect and administer the nodes.
 //! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
 //!   `gaps`: the cause of each of its gaps. `evictions`: the cause of each eviction.
+//!   `disconnects`: the cause of each disconnect.
 //! - [`standby`]: two clusters, and the switches between them.
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
@@ -37,6 +40,7 @@ mod configuration;
 pub mod crowd;
 #[cfg(test)]
 mod depositions;
+mod disconnects;
 mod documents;
 pub mod ending;
 pub mod events;
@@ -61,6 +65,7 @@ pub mod members;
 pub mod network;
 pub mod nodes;
 pub mod operation;
+mod operator_commands;
 pub mod outcome;
 pub(crate) mod pins;
 pub mod plan;
@@ -70,6 +75,7 @@ pub(crate) mod register;
 pub mod rights;
 pub(crate) mod rot;
 mod scripted;
+mod scrubs;
 mod searches;
 mod sessions;
 mod shared_clients;

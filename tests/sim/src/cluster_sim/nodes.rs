@@ -5,6 +5,7 @@ use base::machine::io::ConnId;
 use engine::rng::Rng;
 use replication::group::Role;
 
+use super::disconnects::Changes;
 use super::machine::State;
 use super::wires::Parcel;
 use super::world::{Event, World};
@@ -12,7 +13,6 @@ use crate::sim::node::{Effect, Node, QueuedInput};
 
 pub(crate) const EIO: i32 = 5;
 pub(crate) const ENOSPC: i32 = 28;
-const SHARDS_CHECKED_MAX: usize = 8;
 const POLL_NS: u64 = 1_000_000;
 
 /// More consecutive self-scheduled idle turns count as a busy loop.
@@ -38,6 +38,7 @@ impl World {
             Err(reason) => return self.start_refused(machine, reason),
         }
         self.history.note(self.now_ns, || format!("node {} starts", machine + 1));
+        self.machines[machine].changes = Changes::at_start(self.now_ns);
         self.note_split(machine);
         for core in 0..self.machines[machine].cores() {
             self.schedule_turn(machine, core, self.now_ns);
@@ -195,6 +196,7 @@ impl World {
         if core == 0 {
             self.check_role(machine)?;
         }
+        self.note_changes(machine, core, began_ns)?;
         let took_ns = 1_000 + self.rng.below(10_000);
         for effect in effects {
             if let Effect::Close(conn) = effect
@@ -209,10 +211,10 @@ impl World {
             self.deafen(machine);
         }
         self.note_online_split(machine);
-        self.check_invariants(machine)?;
+        self.check_invariants(machine, core)?;
         self.look_at_growth(machine)?;
         self.look_at_split(machine);
-        self.note_gap_causes(machine);
+        self.note_gap_causes(machine, core);
         self.note_backlog(machine, core);
         self.check_evictions(machine, core, limit_before)?;
         if stopped {
@@ -231,6 +233,7 @@ impl World {
                 if let Some((wire, end)) = self.find_wire(machine, conn) {
                     self.note_chain_refusal(wire, &bytes);
                     self.note_shared_refusal(wire, &bytes);
+                    self.note_farewell(wire, &bytes);
                     self.send_bytes(wire, end, bytes, took_ns);
                 }
             }
@@ -328,8 +331,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks the invariants of the machine's replicas.
-    fn check_invariants(&mut self, machine: usize) -> Result<(), String> {
+    /// Checks the invariants of the replicas that a turn of this core may have changed.
+    fn check_invariants(&mut self, machine: usize, core: u16) -> Result<(), String> {
         if let Some(message) = self.unexplained.take() {
             return Err(format!("node {} stopped: {message}", machine + 1));
         }
@@ -338,22 +341,19 @@ impl World {
         {
             return Ok(());
         }
-        // With many shards, each turn checks a sample.
-        let step = usize::from(self.plan.shards).div_ceil(SHARDS_CHECKED_MAX);
-        for shard in self.shards().skip(self.now_ns as usize % step).step_by(step) {
-            self.check_replica(machine, shard)?;
-            self.look_at_version(machine, shard)?;
-            self.look_at_pin(machine, shard)?;
+        for shard in self.shards() {
+            self.check_replica(machine, core, shard)?;
         }
         Ok(())
     }
 
-    fn check_replica(&mut self, machine: usize, shard: u16) -> Result<(), String> {
+    fn check_replica(&mut self, machine: usize, core_id: u16, shard: u16) -> Result<(), String> {
         let host = &mut self.machines[machine];
         let State::Up(node) = &host.state else { return Ok(()) };
-        let core = node.core(host.home_of(shard));
+        let core = node.core(core_id);
         let Some(replica) = core.see().replica(shard) else {
-            if self.plan.grows && self.outcome.joined == 0 || node.is_moving_shards() {
+            let is_alone = self.plan.grows && self.outcome.joined == 0;
+            if core.see().owner_of(shard) != Some(core_id) || is_alone || node.is_moving_shards() {
                 return Ok(());
             }
             return Err("a node of a cluster without a replica".into());
@@ -375,8 +375,9 @@ impl World {
         let position = (host.start, replica.applied.0);
         if host.compared[shard_index] != position
             && !host.has_damaged_values
-            && let Some((index, digest)) = core.see().memory(shard)
+            && let Some((index, data)) = core.see().memory(shard)
         {
+            let digest = self.digest_cache.try_digest_of_shard(data)?;
             host.compared[shard_index] = position;
             let expected = *self.digests.entry((shard, index.0)).or_insert(digest);
             if expected != digest {
@@ -388,6 +389,7 @@ impl World {
                 ));
             }
         }
-        Ok(())
+        self.look_at_version(machine, core_id, shard)?;
+        self.look_at_pin(machine, shard)
     }
 }

@@ -6,7 +6,7 @@ use harness::client::encode;
 use super::documents;
 use super::history::Observed;
 use super::transaction::Transaction;
-use crate::features::{Feature, Selection};
+use crate::features::{Feature, Features, Selection};
 use crate::sim::client::Reply;
 use crate::sim::tally;
 
@@ -240,7 +240,7 @@ impl Operation {
             }
             (Operation::Tally { .. }, _) => tally::count(reply).map(Observed::Length),
             (Operation::Documents { .. }, _) => {
-                Feature::EventStreams.mark_active();
+                Features::of(&[Feature::EventStreams, Feature::DataTypes]).mark_active();
                 documents::count(reply).map(Observed::Length)
             }
             (Operation::Count { .. }, _) => Ok(Observed::Length(parse_value(reply)?.unwrap_or(0))),

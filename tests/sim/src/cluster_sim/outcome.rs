@@ -45,6 +45,7 @@ counts! {
     ended: usize = "ended before their answers",
     /// Reads that followers answered.
     follower_reads: usize = "reads of followers",
+    read_replica_reads: usize = "of read replicas",
     /// WAIT replies, and the sum of their counts.
     held: usize = "waits for nodes",
     holders: usize = "nodes that they gave",
@@ -66,9 +67,10 @@ counts! {
     wires_broken: usize = "broken connections",
     disk_failures: usize = "failed disks",
     disks_full: usize = "full disks",
-    /// Flipped bits, fallbacks to an older checkpoint, refused starts, and machines replaced.
+    /// Flipped bits, findings of them, fallbacks to an older checkpoint, refused starts, and machines replaced.
     rotten_logs: usize = "bits of logs flipped",
     rotten_checkpoints: usize = "of checkpoints",
+    damage_found: usize = "found while running",
     fallbacks: usize = "starts from the checkpoint before",
     rot_refused: usize = "starts refused for damage",
     replaced: usize = "replaced",

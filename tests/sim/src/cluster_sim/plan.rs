@@ -88,6 +88,12 @@ pub struct Plan {
     pub has_read_replica: bool,
     /// An operator wipes any nodes except one at once, and restarts them again and again.
     pub wipes_many: bool,
+    /// Running nodes are told of flipped bits, and rewrite the files.
+    pub watches_files: bool,
+    /// Commands with several elements run on threads, unless the election timeout changes.
+    pub has_large_commands: bool,
+    /// Every string is treated as a large one.
+    pub has_large_strings: bool,
     /// Where every command is large, so is every undo and every command of a woken client.
     pub all_huge: bool,
 }
@@ -140,6 +146,9 @@ impl Plan {
             loses_node: false,
             has_read_replica: false,
             wipes_many: seed.is_multiple_of(3),
+            watches_files: seed % 5 < 3,
+            has_large_commands: matches!(seed % 7, 2 | 3),
+            has_large_strings: seed % 11 == 5,
             all_huge: seed % 7 == 3,
         }
     }

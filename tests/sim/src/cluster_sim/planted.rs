@@ -190,6 +190,9 @@ pub fn plan(seed: u64) -> Plan {
         loses_node: false,
         has_read_replica: false,
         wipes_many: false,
+        watches_files: false,
+        has_large_commands: matches!(seed % 7, 2 | 3),
+        has_large_strings: seed % 11 == 5,
         all_huge: false,
     }
 }

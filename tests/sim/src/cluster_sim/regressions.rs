@@ -1,7 +1,6 @@
 //! Scenes of bugs that random seeds have found. A change of timing leads a seed elsewhere, so each
 //! scene is scripted. Where one safeguard prevents the bug, the scene must fail without it.
 
-use engine::slot::{shard_of_slot, slot_of};
 use faults::Fault;
 use replication::group::NodeId;
 use server_core::mesh::members::MembershipChange;
@@ -10,6 +9,7 @@ use server_core::replica::shard::ReplicaState;
 use super::bounds::{MS, leader, others};
 use super::plan::Plan;
 use super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
+use super::spread::key_in;
 use super::world::World;
 use crate::sim::client::Reply;
 
@@ -18,12 +18,6 @@ fn hand_over(world: &mut World, to: usize) -> Result<(), String> {
     world.run_ok(operator, &format!("FAILOVER TO {} {}", address.ip(), address.port()))?;
     world.run_until(TIMEOUT_NS, "the hand-over", |world| leader(world) == to)?;
     world.pass_time(200 * MS)
-}
-
-pub(super) fn key_in(shard: u16, shards: u16) -> String {
-    let is_inside =
-        |key: &String| shard_of_slot(slot_of(key.as_bytes()), shards.into()) == usize::from(shard);
-    (0..).map(|number| format!("{{{number}}}")).find(is_inside).expect("each shard has keys")
 }
 
 pub(super) fn serving_machine(world: &World, shard: u16) -> Option<usize> {
@@ -78,6 +72,52 @@ fn paused_command_stays_behind_forwarded_ones_at_a_new_leader() {
         }
     };
     on_seeds(2, scene).unwrap();
+}
+
+#[test]
+fn delayed_command_of_a_tracking_client_keeps_its_reply_mode_at_a_new_leader() {
+    let scene = |seed| {
+        let mut world = World::with_leader(quiet_plan(seed))?;
+        let follower = others(leader(&world))[0];
+        let client = world.open_client(follower);
+        world.run_ok(client, "ACL SETUSER slow on >p ~* +@all maxrate=1")?;
+        world.run_command(client, "HELLO 3 AUTH slow p")?;
+        world.run_ok(client, "CLIENT TRACKING ON")?;
+        world.run_command(client, "GET b")?;
+        // Each of these commands waits for a second.
+        world.send_commands(client, "CLIENT REPLY SKIP; INCR a; GET a")?;
+        world.pass_time(1_200 * MS)?;
+        hand_over(&mut world, follower)?;
+        loop {
+            match world.next_reply(client)? {
+                Reply::Array(_invalidation) => {}
+                Reply::Bulk(value) if value == b"1" => return Ok(()),
+                other => return Err(format!("the skipped command is answered with {other:?}")),
+            }
+        }
+    };
+    on_seeds(2, scene).unwrap();
+}
+
+/// The handshake runs in a long turn of a leader that is cut off, so its replies find no lease.
+#[test]
+fn deposed_leader_sends_no_push_before_the_reply_to_hello() {
+    let scene = |seed| {
+        let mut world = World::with_leader(quiet_plan(seed))?;
+        let first = leader(&world);
+        let client = world.open_client(first);
+        world.cut_off(first);
+        world.machines[first].stops_in_turn_ns = 2_000 * MS;
+        world.send_commands(client, "HELLO 3; CLIENT TRACKING ON")?;
+        world.pass_time(2_100 * MS)?;
+        world.mend()?;
+        match world.next_reply(client) {
+            Ok(Reply::Array(parts)) if parts.len() == 2 => Err(format!("it gets {parts:?} first")),
+            Err(error) if world.clients[client].wire.is_some() => Err(error),
+            _ => Ok(()),
+        }
+    };
+    on_seeds(4, scene).unwrap();
 }
 
 #[test]

@@ -44,6 +44,10 @@ impl World {
         };
         let Some(location) = location else { return };
         target.is_rotten = true;
+        if self.plan.watches_files {
+            let delay_ns = self.rng.below(NOTICED_NS_MAX);
+            self.after(delay_ns, Event::Scrub { machine });
+        }
         self.outcome.rotten_logs += usize::from(hits_log);
         self.outcome.rotten_checkpoints += usize::from(!hits_log);
         self.history
@@ -69,6 +73,9 @@ impl World {
         let in_checkpoint = error.contains("no valid checkpoint") || error.contains(".ckpt");
         if !in_file && !in_checkpoint {
             return Err(format!("a start is refused, and does not say where: {error}"));
+        }
+        if self.machines[machine].is_repaired {
+            return Err(format!("a start is refused although all files were rewritten: {error}"));
         }
         self.history.note(self.now_ns, || error.to_owned());
         self.outcome.rot_refused += 1;

@@ -8,8 +8,9 @@ use server_core::mesh::members::MembershipChange;
 
 use super::bounds::{MS, leader};
 use super::plan::Plan;
-use super::regressions::{key_in, serving_machine};
+use super::regressions::serving_machine;
 use super::scripted::{check_scene, quiet_plan};
+use super::spread::key_in;
 use super::world::World;
 use crate::sim::client::Reply;
 

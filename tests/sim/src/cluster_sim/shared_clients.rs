@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use server_core::failover::lead::IN_DOUBT;
 
 use super::client::Client;
+use super::disconnects::Unanswered;
 use super::operation::{OVERTAKEN, STANDBY_LOADING, refusal};
 use super::plan::Plan;
-use super::sessions::{Baseline, Role};
+use super::sessions::Role;
 use super::talk::redirect_target;
 use super::wires::End;
 use super::world::{Event, World};
@@ -35,7 +36,6 @@ pub(super) struct SharedRole {
     pub is_closing_settled: bool,
     /// The client has also read all that the node has sent before that.
     pub is_settled: bool,
-    baseline: Baseline,
 }
 
 impl World {
@@ -53,7 +53,6 @@ impl World {
                 refusal: None,
                 is_closing_settled: false,
                 is_settled: false,
-                baseline: Baseline::default(),
             };
             client.role = Some(Role::Shared(Box::new(role)));
             self.clients.push(client);
@@ -73,9 +72,8 @@ impl World {
         if let Some(End::Node { machine, conn, .. }) = self.wires.get_mut(wire).map(|it| it.ends[1])
             && is_new
         {
-            let baseline = self.baseline(machine);
             let Some(role) = self.shared_role(client) else { return };
-            (role.baseline, role.is_closing_settled) = (baseline, false);
+            role.is_closing_settled = false;
             if !role.client.is_library()
                 && let Some(it) = self.machines[machine].node_mut()
             {
@@ -136,19 +134,18 @@ impl World {
 
     /// As for a session, a request whose outcome is in doubt explains a disconnect. A subscriber
     /// may also have missed messages, but then the outcomes of its writes must be settled.
-    pub(super) fn may_close_shared(&mut self, machine: usize, client: usize) -> bool {
+    pub(super) fn may_close_shared(&mut self, client: usize) -> bool {
         let Some(Role::Shared(role)) = &self.clients[client].role else { return false };
-        if self.has_only_hand_overs() {
-            return false;
-        }
-        let SharedRole { client: shared, baseline, .. } = &**role;
-        let has_changed = self.is_deposed_in_doubt(machine, *baseline) || self.plan.spreads;
-        let has_given_up = |sent_ns| self.has_given_up(machine, *baseline, sent_ns, false);
-        let is_in_doubt = shared.may_be_writing()
-            && shared.waits_since_ns().is_some_and(has_given_up)
-            || has_changed && !shared.is_idle()
-            || shared.is_publishing() && !self.logs_messages();
-        let is_settled = !is_in_doubt && shared.is_subscriber();
+        let (shared, connected_ns) = (&role.client, self.clients[client].baseline.connected_ns);
+        let commands = Unanswered {
+            since_ns: shared.waits_since_ns().unwrap_or(connected_ns),
+            may_write: shared.may_be_writing(),
+            may_publish: shared.may_publish(),
+            has_unlogged: false,
+            is_irregular: shared.is_in_handshake(),
+        };
+        let is_in_doubt = !shared.is_idle() && self.is_in_doubt(client, commands);
+        let is_settled = !is_in_doubt && shared.is_subscriber() && self.may_lose_subscriber(client);
         self.shared_role(client).into_iter().for_each(|it| it.is_closing_settled = is_settled);
         is_in_doubt || is_settled
     }

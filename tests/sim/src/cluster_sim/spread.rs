@@ -2,6 +2,7 @@
 
 use base::config::cluster::NODES_MAX;
 use engine::rng::Rng;
+use engine::slot::{shard_of_slot, slot_of};
 use replication::group::roster::{Duty, Leaders, Roster};
 use replication::group::{Members, NodeId};
 use server_core::core::view::Inspection;
@@ -108,6 +109,19 @@ impl World {
         })
     }
 
+    /// Spreads the leaders after all other checks, and leaves them so.
+    pub(super) fn spread_again(&mut self) -> Result<(), String> {
+        self.keep_spread();
+        self.run_until(PLACED_NS_MAX, "shards in their places again", World::is_placed)
+    }
+
+    /// The machines that vote in a shard's group, according to its newest leader.
+    pub(super) fn voters_of(&self, shard: u16) -> Vec<usize> {
+        let leader = self.leaders.range((shard, 0)..(shard + 1, 0)).next_back();
+        let members = leader.and_then(|(_, machine)| self.members_at(*machine, shard));
+        members.iter().flat_map(|it| &it.voters).map(|node| node.0 as usize - 1).collect()
+    }
+
     fn members_at(&self, machine: usize, shard: u16) -> Option<&Members> {
         self.inspect(machine, shard)?.members(shard)
     }
@@ -164,4 +178,11 @@ pub(crate) fn with_tags(words: &str) -> String {
     };
     let commands = words.split(';').map(|it| it.split(' ').map(tag).collect::<Vec<_>>().join(" "));
     commands.collect::<Vec<_>>().join(";")
+}
+
+/// A hash tag of the shard.
+pub(super) fn key_in(shard: u16, shards: u16) -> String {
+    let is_inside =
+        |key: &String| shard_of_slot(slot_of(key.as_bytes()), shards.into()) == usize::from(shard);
+    (0..).map(|number| format!("{{{number}}}")).find(is_inside).expect("each shard has keys")
 }

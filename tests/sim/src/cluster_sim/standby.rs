@@ -391,10 +391,10 @@ impl Pair {
             Some(split) if index == split.point.index => split.point.parents[0].0,
             _ => index,
         };
-        if let Some((progress, (_, digest))) = follows.zip(core.memory(0))
+        if let Some((progress, (_, data))) = follows.zip(core.memory(0))
             && core.shard_count() <= primary_shards
             && let Some(expected) = self.primary.digests.get(&(0, source_index(progress.index)))
-            && *expected != digest
+            && *expected != super::archives::digest_of(data)
         {
             return Err(format!("the standby differs from the primary at {progress:?}"));
         }

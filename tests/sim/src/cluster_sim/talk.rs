@@ -279,6 +279,10 @@ impl World {
         };
         self.add(machine, core, accepted);
         self.last_connection += 1;
+        if self.clients[client].role.is_some() {
+            self.clients[client].baseline = self.baseline(machine);
+            self.clients[client].heard_ns = self.now_ns;
+        }
         let state = &mut self.clients[client];
         state.cores = ports.map(|ports| ports.cores.into());
         state.wire = Some(wire);
@@ -547,6 +551,9 @@ impl World {
         self.outcome.transactions += usize::from(matches!(operation, Operation::Transaction(_)));
         let record = self.history.get(number);
         self.outcome.follower_reads += usize::from(record.stale);
+        let is_at_replica =
+            self.plan.has_read_replica && self.is_read_replica(self.clients[client].machine);
+        self.outcome.read_replica_reads += usize::from(record.stale && is_at_replica);
         if self.calm && operation.writes() && record.asked_ns >= self.calm_since_ns {
             self.written_ns.get_or_insert(self.now_ns);
         }

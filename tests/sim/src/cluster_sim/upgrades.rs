@@ -156,9 +156,13 @@ impl World {
 
     /// Checks that the binary supports the group's version, that the version has not decreased
     /// since boot, and that no shard is served before it is raised.
-    pub(crate) fn look_at_version(&mut self, machine: usize, shard: u16) -> Result<(), String> {
+    pub(crate) fn look_at_version(
+        &mut self,
+        machine: usize,
+        core: u16,
+        shard: u16,
+    ) -> Result<(), String> {
         let host = &mut self.machines[machine];
-        let core = host.home_of(shard);
         let current = host.node().and_then(|node| node.core(core).see().version(shard));
         let Some(version) = current else { return Ok(()) };
         let supported = host.config.applied;

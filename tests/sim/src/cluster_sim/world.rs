@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use engine::keyspace::digest::Digest;
+use engine::keyspace::digest::{Digest, DigestCache};
 use engine::rng::Rng;
 use replication::buggify::{self, Point};
 
@@ -20,6 +20,7 @@ use super::timeouts::Timeouts;
 use super::transaction::Transactions;
 use super::upgrades::Upgrades;
 use super::wires::{Parcel, Wires};
+use crate::agenda::Agenda;
 use crate::features::Feature;
 use crate::sim::hosts::Hosts;
 
@@ -111,6 +112,10 @@ pub enum Event {
     Replace {
         machine: usize,
     },
+    /// A running node's files are reread.
+    Scrub {
+        machine: usize,
+    },
     /// The next random fault is injected.
     Trouble,
     /// The next check of a lost node.
@@ -136,8 +141,7 @@ pub struct World {
     pub plan: Plan,
     pub rng: Rng,
     pub now_ns: u64,
-    events: BTreeMap<(u64, u64), Event>,
-    last_event: u64,
+    events: Agenda<Event>,
     pub machines: Vec<Machine>,
     pub hosts: Hosts,
     pub wires: Wires,
@@ -183,6 +187,7 @@ pub struct World {
     /// The first digest seen for each shard and log index.
     pub digests: BTreeMap<(u16, u64), Digest>,
     pub(super) digests_before_split: BTreeMap<(u16, u64), Digest>,
+    pub(super) digest_cache: DigestCache,
     pub(super) gaps: super::gaps::Gaps,
     /// The length limit of the event streams at the primary that this cluster has replaced.
     pub(super) inherited_events_len_max: usize,
@@ -214,7 +219,10 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     let mut world = World::new(plan)?;
     world.live()?;
     world.audit_chains()?;
-    world.check_random_lasting_fault().map(|()| world.outcome)
+    if !world.check_damaged_values()? {
+        world.check_random_lasting_fault()?;
+    }
+    Ok(world.outcome)
 }
 
 impl World {
@@ -238,8 +246,7 @@ impl World {
             plan,
             rng,
             now_ns: 1_000_000,
-            events: BTreeMap::new(),
-            last_event: 0,
+            events: Agenda::default(),
             machines,
             hosts,
             wires: Wires::default(),
@@ -272,6 +279,7 @@ impl World {
             calm_since_ns: 0,
             digests: BTreeMap::new(),
             digests_before_split: BTreeMap::new(),
+            digest_cache: DigestCache::default(),
             gaps: Default::default(),
             inherited_events_len_max: usize::MAX,
             peer_distance_ns: 0,
@@ -310,6 +318,7 @@ impl World {
         self.add_feature_probes();
         self.add_session_clients()?;
         self.add_shared_clients();
+        self.add_operator_clients();
         if plan.caches {
             self.add_caches();
         }
@@ -350,15 +359,12 @@ impl World {
 
     /// Returns the event's key in the queue.
     pub fn at(&mut self, at_ns: u64, event: Event) -> (u64, u64) {
-        self.last_event += 1;
-        let key = (at_ns.max(self.now_ns), self.last_event);
-        self.events.insert(key, event);
-        key
+        self.events.push(at_ns.max(self.now_ns), event)
     }
 
     /// Runs the next event.
     pub fn step(&mut self) -> Result<(), String> {
-        let Some((key, event)) = self.events.pop_first() else {
+        let Some((key, event)) = self.events.pop() else {
             return Err("nothing happens any more".into());
         };
         self.now_ns = key.0;
@@ -400,6 +406,7 @@ impl World {
             Event::Split => self.split(),
             Event::Admit => self.on_admit()?,
             Event::Replace { machine } => self.replace(machine),
+            Event::Scrub { machine } => _ = self.scrub(machine),
             Event::Trouble if self.delay_fault_for_bursts() => {}
             Event::Trouble => self.trouble()?,
             Event::Incident => self.drive_incident()?,
@@ -445,7 +452,7 @@ impl World {
 
     /// Ends exactly at this time.
     pub(crate) fn run_to(&mut self, at_ns: u64) -> Result<(), String> {
-        while self.events.first_key_value().is_some_and(|((next_ns, _), _)| *next_ns <= at_ns) {
+        while self.events.next_ns().is_some_and(|next_ns| next_ns <= at_ns) {
             self.step()?;
         }
         self.now_ns = at_ns;

@@ -35,7 +35,7 @@ const LONG_SEARCHES: &[Search] = &[
 fn shared_at_node(seed: u64) -> Scenario {
     let plan =
         sim::world::Plan { seed, clients: 1, operations: 100, crashes: 20, ..Default::default() };
-    let features = Features::DEFAULT.union(Features::SHARED_CONNECTIONS);
+    let features = Features::DEFAULT.with(Feature::SharedConnections);
     Scenario { features, simulation: Simulation::Node(plan) }
 }
 

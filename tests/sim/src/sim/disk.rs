@@ -11,6 +11,7 @@ use base::directory::orders::{
     ArchiveStep, LogPieceOrder, LookUpOrder, PieceOrder, RebuildOrder, StorageOperation,
     VerifyOrder,
 };
+use base::machine::file_watch::FileWatch;
 use base::machine::founding::Preparation;
 use base::machine::large::LargeWork;
 use engine::rng::Rng;
@@ -133,6 +134,9 @@ pub struct Disk {
     /// The shards for which the last start found a vote.
     pub voted_shards: std::collections::BTreeSet<u16>,
     pub reach: Reach,
+    /// Whether the next start gets a watch, through which it learns of damaged files.
+    pub is_watched: bool,
+    pub watch: Option<Arc<FileWatch>>,
     /// Checkpoints, and those that a start found damaged.
     pub files: Files,
     pub damaged: Vec<String>,
@@ -254,7 +258,7 @@ impl Disk {
             StorageOperation::VerifyCheckpoint(request) => InFlight::Verify(request),
             StorageOperation::ReadLog(request) => InFlight::ReadLog(request),
             StorageOperation::HurrySegment | StorageOperation::RenewFolder => {
-                unreachable!("the host has no file watch")
+                unreachable!("no segment is hurried, and no folder is lost")
             }
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::Archive(step) => InFlight::Archive(step),

@@ -9,13 +9,27 @@ use server_core::mesh::message::Message;
 pub(super) struct Holders {
     /// By shard: its holders, less the one that it must have.
     surplus: Vec<i32>,
+    /// The shards that each core has held after its last turn, and those that it had loaded.
+    by_core: Vec<[Vec<u16>; 2]>,
 }
 
 impl Holders {
-    /// Counts a core's shards after its turn with 1, and uncounts them before its next with -1.
-    pub(crate) fn count_core(&mut self, core: &Core, sign: i32) {
-        self.add(core.see().held_shards(), sign);
-        self.add(core.see().loaded_shards(), -sign);
+    /// Call this after each turn of the core.
+    pub(crate) fn recount_core(&mut self, id: u16, core: &Core) {
+        let id = usize::from(id);
+        self.by_core.resize(self.by_core.len().max(id + 1), Default::default());
+        let [mut held, mut loaded] = std::mem::take(&mut self.by_core[id]);
+        if !core.see().held_shards().eq(held.iter().copied()) {
+            self.add(held.drain(..), -1);
+            held.extend(core.see().held_shards());
+            self.add(held.iter().copied(), 1);
+        }
+        if !core.see().loaded_shards().eq(loaded.iter().copied()) {
+            self.add(loaded.drain(..), 1);
+            loaded.extend(core.see().loaded_shards());
+            self.add(loaded.iter().copied(), -1);
+        }
+        self.by_core[id] = [held, loaded];
     }
 
     pub(crate) fn count_message(&mut self, message: &Message, sign: i32) {

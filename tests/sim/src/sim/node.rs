@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use base::config::Config;
 use base::directory::orders::StorageOperation;
 use base::machine::doubles::FakeHost;
+use base::machine::file_watch::FileWatch;
 use base::machine::founding::GrowthOrder;
 use base::machine::host::Host;
 use base::machine::io::{ConnId, Input, Load, Machine, MovedClient, Now, OsError, Output, Port};
@@ -123,7 +124,7 @@ pub enum Effect {
 struct SimCore {
     core: Core,
     mesh: VecDeque<(u16, Message)>,
-    inputs: VecDeque<QueuedInput>,
+    inputs: Vec<QueuedInput>,
     stopped: bool,
     /// Moves a few allocations between any two turns, and the shard that it is at.
     defrag: (Defrag, usize),
@@ -158,6 +159,8 @@ pub struct Node {
     core_changes: Option<CoreChanges>,
     holders: Holders,
     moved: MovedSockets,
+    /// An empty buffer for the next turn.
+    spare_outputs: Vec<Output<Message, StorageOperation>>,
     pub(crate) reply_ages: ReplyAges,
     pub(crate) shared: Arc<SharedNode>,
     /// The connections that carry a proxied client. TCP never gives up on their data.
@@ -237,12 +240,13 @@ impl Node {
                 let wall_ahead_ms = 0;
                 let hosts = Hosts::default();
                 let mut holders = Holders::default();
-                sim_cores.iter().for_each(|it| holders.count_core(&it.core, 1));
+                (0..).zip(&sim_cores).for_each(|(id, it)| holders.recount_core(id, &it.core));
                 Ok(Node {
                     features,
                     core_changes,
                     holders,
                     moved: MovedSockets::default(),
+                    spare_outputs: Vec::new(),
                     reply_ages: ReplyAges::default(),
                     shared,
                     tunnels: BTreeSet::new(),
@@ -282,6 +286,8 @@ impl Node {
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
         let device = disk.journal.begin(config.cores);
+        let watch = || Arc::new(FileWatch::new(config.cores, Vec::new(), "markers".into(), false));
+        disk.watch = disk.is_watched.then(watch);
         let host = || -> Box<dyn Host> {
             let (clock, reach) = (clock.clone(), disk.reach.clone());
             Box::new(FakeHost {
@@ -295,13 +301,14 @@ impl Node {
                 can_move_clients: true,
                 keyring: || Some(harness::issuer::keyring()),
                 link_credential: credential,
+                file_watch: disk.watch.clone(),
             })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
         let sim_core = |core| SimCore {
             core,
             mesh: VecDeque::new(),
-            inputs: VecDeque::new(),
+            inputs: Vec::new(),
             stopped: false,
             defrag: (Defrag::new(|_, _| true), 0),
         };
@@ -347,7 +354,7 @@ impl Node {
             }
             _ => core,
         };
-        self.cores[usize::from(core)].inputs.push_back(input);
+        self.cores[usize::from(core)].inputs.push(input);
     }
 
     /// Completes a disk operation successfully.
@@ -374,7 +381,6 @@ impl Node {
         let since_ms = (now_ns / 1_000_000) as i64 + self.wall_ahead_ms;
         let unix_us = (EPOCH_MS + self.wall_ahead_ms) * 1000 + (now_ns / 1000) as i64;
         let now = Now { unix_ms: EPOCH_MS + since_ms, unix_us, mono_ns: now_ns };
-        self.holders.count_core(&sim_core.core, -1);
         self.disk.values.state().forbids_io = true;
         sim_core.core.on_thread_changed(sim_core.stand_in(now_ns).unwrap_or(core));
         sim_core.core.begin_turn(now, &vec![self.mesh_waiting; cores]);
@@ -388,21 +394,21 @@ impl Node {
             sim_core.core.on_input(Input::Mesh { from, message });
         }
         self.moved.deliver(core, &mut sim_core.core);
-        let completions =
-            |input: &QueuedInput| matches!(input, QueuedInput::Log(_) | QueuedInput::Sent(..));
-        let (completions, clients): (Vec<_>, Vec<_>) =
-            sim_core.inputs.drain(..).partition(completions);
-        for input in completions.into_iter().chain(clients) {
+        let is_completion =
+            |input: &mut QueuedInput| matches!(input, QueuedInput::Log(_) | QueuedInput::Sent(..));
+        let mut receive = |input: QueuedInput| {
             if let QueuedInput::Log(LogDone::RanLarge(work)) = &input {
                 self.holders.count_work(work, -1);
             }
             self.reply_ages.on_input(&input, now_ns);
             deliver(&mut sim_core.core, input);
-        }
+        };
+        sim_core.inputs.extract_if(.., is_completion).for_each(&mut receive);
+        sim_core.inputs.drain(..).for_each(receive);
         if let Some(changes) = self.core_changes.as_mut().filter(|_| core == 0) {
             changes.on_turn(&mut sim_core.core, now_ns);
         }
-        let mut outputs = Vec::new();
+        let mut outputs = std::mem::take(&mut self.spare_outputs);
         let wake = sim_core.core.end_turn(&mut outputs);
         self.disk.values.state().forbids_io = false;
         let (defrag, shard) = &mut sim_core.defrag;
@@ -410,12 +416,13 @@ impl Node {
         let is_running = !outputs.iter().any(|output| matches!(output, Output::Fail(_)));
         let unlogged = sim_core.core.see().forgotten_changes().filter(|_| is_running);
         assert!(unlogged.is_none(), "what changed in shard {unlogged:?} is in no entry");
-        self.holders.count_core(&sim_core.core, 1);
+        self.holders.recount_core(core, &sim_core.core);
         if outputs.iter().any(|output| matches!(output, Output::Log(StorageOperation::Log(_)))) {
             mark_active_features(sim_core.core.see());
         }
         let mut effects: Vec<Effect> =
-            outputs.into_iter().filter_map(|output| self.execute_output(core, output)).collect();
+            outputs.drain(..).filter_map(|output| self.execute_output(core, output)).collect();
+        self.spare_outputs = outputs;
         if is_running && self.shard_count().is_some() && !self.is_switching_cores() {
             self.holders.check();
         }
@@ -465,9 +472,12 @@ impl Node {
                 self.cores[usize::from(to)].mesh.push_back((core, message));
                 Some(Effect::Mesh(to))
             }
+            // Only the simulator of one node paces segments, and it has no watch.
+            Output::Log(StorageOperation::HurrySegment) => None,
             Output::Log(operation) => {
                 if let StorageOperation::RunLarge(work) = &operation {
                     self.holders.count_work(work, 1);
+                    Feature::LargeValues.mark_active_if(self.features.has(Feature::LargeValues));
                 }
                 self.keys
                     .iter_mut()
@@ -498,6 +508,7 @@ fn mark_active_features(core: Inspection<'_>) {
         core.config().orders_writes && core.shard_count() > 1 && !core.roster().layout.is_spread();
     Feature::OrderedWrites.mark_active_if(is_ordered && core.commands() > 0);
     Feature::Eviction.mark_active_if(core.keys_gone().1 > 0);
+    Feature::UserLimits.mark_active_if(core.delays_for_rate());
 }
 
 fn deliver(core: &mut Core, input: QueuedInput) {

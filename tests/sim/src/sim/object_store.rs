@@ -24,6 +24,8 @@ pub struct FaultyStore {
     pub is_congested: AtomicBool,
     /// Reads of the seal time out.
     pub is_seal_unreadable: AtomicBool,
+    /// Downloads of the parts of bases time out.
+    pub(crate) are_parts_unreadable: AtomicBool,
     /// No request is answered.
     pub(crate) is_down: AtomicBool,
     faults: Mutex<Option<Faults>>,
@@ -90,7 +92,10 @@ impl ObjectStore for FaultyStore {
                 self.inner.get(name, first_bytes)
             };
         }
-        if first_bytes.is_none() && self.is_congested.load(Relaxed) {
+        let is_part = name.starts_with("base/") && !name.ends_with("/manifest");
+        if first_bytes.is_none() && self.is_congested.load(Relaxed)
+            || is_part && self.are_parts_unreadable.load(Relaxed)
+        {
             return Err(TIMEOUT_ERROR.into());
         }
         self.request(None, || self.inner.get(name, first_bytes))

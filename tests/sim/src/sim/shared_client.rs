@@ -15,7 +15,7 @@ use harness::client::encode;
 use server_core::failover::lead::IN_DOUBT;
 
 use super::client::{Reply, parse};
-use crate::features::{Features, Selection};
+use crate::features::{Feature, Selection};
 
 /// The most requests in flight, for each client of a run.
 const IN_FLIGHT_MAX: [usize; 3] = [32, 8, 1];
@@ -216,8 +216,9 @@ impl SharedClient {
         self.library.as_ref().is_some_and(|it| it.handshake == HANDSHAKES[2])
     }
 
-    pub(crate) fn is_publishing(&self) -> bool {
-        self.in_flight.iter().any(|request| request.form == PUBLISH)
+    /// A node cannot tell in advance whether a script publishes.
+    pub(crate) fn may_publish(&self) -> bool {
+        self.in_flight.iter().any(|it| it.form == PUBLISH || it.form.starts_with("EVAL "))
     }
 
     /// When the oldest request in flight was sent.
@@ -225,7 +226,7 @@ impl SharedClient {
         self.in_flight.front().map(|request| request.sent_ns)
     }
 
-    fn is_in_handshake(&self) -> bool {
+    pub(crate) fn is_in_handshake(&self) -> bool {
         self.library.as_ref().is_some_and(|it| it.handshake_replies.is_some_and(|due| due > 0))
     }
 
@@ -359,7 +360,7 @@ impl SharedClient {
             }
             self.key_sets[request.key_set].check(&request, now).map_err(explain)?;
             if self.in_flight.len() > 1 {
-                Features::SHARED_CONNECTIONS.mark_active();
+                Feature::SharedConnections.mark_active();
             }
         }
         Ok(refusals)

@@ -4,23 +4,23 @@ mod caches;
 mod clients;
 mod shared_clients;
 
-use std::collections::BTreeMap;
-
 use base::config::Config;
 use base::machine::io::ConnId;
 use engine::rng::Rng;
 use engine::settings::Policy;
 use replication::buggify;
 use replication::log::limits::SEGMENT_BYTES_MIN;
+use replication::log::segment::file_name;
 
 use super::checker::Checker;
 use super::client::{Client, PendingOperation};
-use super::disk::{Damage, Disk, small_capacity_bytes};
+use super::disk::{Bit, Damage, Disk, small_capacity_bytes};
 use super::disk_faults::DiskFaults;
 use super::node::{Effect, Node, QueuedInput};
 use super::outcome::Outcome;
 use super::shared_client::SharedClient;
 use super::workload::{COUNTERS, Operation, QUEUES};
+use crate::agenda::Agenda;
 use crate::features::{Feature, Selection};
 
 /// What a seed is run with; everything else comes from the seed.
@@ -92,8 +92,7 @@ struct World {
     node: Node,
     clients: Vec<Client>,
     checker: Checker,
-    events: BTreeMap<(u64, u64), Event>,
-    last_event: u64,
+    events: Agenda<Event>,
     now_ns: u64,
     /// When each core's next turn is, if it has one.
     turns: Vec<Option<(u64, u64)>>,
@@ -105,6 +104,8 @@ struct World {
     failed: bool,
     /// SIGTERM was sent: the server may close connections.
     stopping: bool,
+    /// The flipped bits of the log that no start has read, because of a summary.
+    unread_flips: Vec<Bit>,
     /// Clients half-close or vanish with requests in flight.
     clients_leave: bool,
     plan: Plan,
@@ -221,14 +222,14 @@ impl World {
             turns: vec![None; config.cores],
             checker,
             clients: caches::clients(plan),
-            events: BTreeMap::new(),
-            last_event: 0,
+            events: Agenda::default(),
             now_ns: 1,
             last_value: 0,
             outcome: Outcome::default(),
             operations_left: plan.operations,
             failed: false,
             stopping: false,
+            unread_flips: Vec::new(),
             clients_leave: plan.seed % 6 == 5,
             plan,
             disk_faults,
@@ -288,7 +289,7 @@ impl World {
     /// Runs a random number of events below `events_max`.
     fn run_some_events(&mut self, events_max: u64) -> Result<(), String> {
         for _ in 0..self.rng.below(events_max) {
-            if self.events.is_empty() {
+            if self.events.next_ns().is_none() {
                 break;
             }
             self.step()?;
@@ -298,7 +299,7 @@ impl World {
 
     /// Runs the next event.
     fn step(&mut self) -> Result<(), String> {
-        let Some(((at_ns, number), event)) = self.events.pop_first() else {
+        let Some(((at_ns, number), event)) = self.events.pop() else {
             return Err(format!("nothing happens any more; {}", self.describe_pending()));
         };
         self.now_ns = at_ns.max(self.now_ns);
@@ -425,7 +426,7 @@ impl World {
     fn crash(&mut self, damage: Option<Damage>) -> Result<(), String> {
         self.outcome.crashes += 1;
         self.stopping = false;
-        self.events.clear();
+        self.events = Agenda::default();
         for (number, client) in self.clients.iter_mut().enumerate() {
             self.checker.on_lost(number, &client.disconnect(), self.now_ns);
         }
@@ -441,7 +442,7 @@ impl World {
     }
 
     /// Starts the node, sometimes with a log bit flipped. The flip must be harmless, or the start
-    /// refused; then the bit is restored.
+    /// refused with the name of the segment; then the bit is restored.
     fn start(&mut self, mut disk: Disk) -> Result<Node, String> {
         if self.last_value % 4 == 1 {
             disk = self.start_without_newest(disk)?;
@@ -461,28 +462,34 @@ impl World {
             // The previous checkpoint and the log have everything.
             self.outcome.checkpoints_rotten += 1;
         }
-        let mut started = Node::start(&self.config, self.plan.features, disk, &mut self.rng);
-        if let Some((node, bit)) = started.as_mut().ok().zip(flipped)
-            && node.disk.is_summarized(bit)
-        {
-            // The start has not read this bit. Together with a later rotten checkpoint, it would
-            // be a second fault.
-            node.disk.flip(bit);
-        }
-        match (started, flipped) {
-            (Ok(node), _) if self.outcome.checkpoints_rotten == 0 => match node.disk.damaged[..] {
-                [] => Ok(node),
-                ref damaged => Err(format!("checkpoints damaged by a power cut: {damaged:?}")),
-            },
-            (Ok(node), _) => Ok(node),
-            (Err(refused), None) => Err(refused.message),
-            (Err(refused), Some(bit)) => {
-                let mut disk = refused.disk;
-                self.outcome.rot_refused += 1;
-                disk.flip(bit);
-                Node::start(&self.config, self.plan.features, disk, &mut self.rng)
-                    .map_err(|refusal| refusal.message)
+        let mut damage = std::mem::take(&mut self.unread_flips);
+        damage.extend(flipped);
+        let node = loop {
+            let mut refused =
+                match Node::start(&self.config, self.plan.features, disk, &mut self.rng) {
+                    Ok(node) => break node,
+                    Err(refused) => refused,
+                };
+            let is_named = |bit: &mut Bit| {
+                refused.message.contains(&format!("log of core {}: ", bit.core))
+                    && refused.message.contains(&file_name(bit.segment))
+            };
+            let named = Vec::from_iter(damage.extract_if(.., is_named));
+            if named.is_empty() {
+                return Err(refused.message);
             }
+            self.outcome.rot_refused += 1;
+            named.into_iter().for_each(|bit| refused.disk.flip(bit));
+            disk = refused.disk;
+        };
+        // A later start that cannot use the summary reads these bits, and may then be refused.
+        damage.retain(|bit| node.disk.is_summarized(*bit));
+        self.unread_flips = damage;
+        match node.disk.damaged[..] {
+            [_, ..] if self.outcome.checkpoints_rotten == 0 => {
+                Err(format!("checkpoints damaged by a power cut: {:?}", node.disk.damaged))
+            }
+            _ => Ok(node),
         }
     }
 
@@ -516,8 +523,7 @@ impl World {
     }
 
     fn schedule(&mut self, at_ns: u64, event: Event) {
-        self.last_event += 1;
-        self.events.insert((at_ns, self.last_event), event);
+        self.events.push(at_ns, event);
     }
 
     /// Schedules a turn soon, occasionally after a long scheduling delay.
@@ -532,7 +538,6 @@ impl World {
         if self.turns[index].is_some_and(|(other_ns, _)| other_ns <= at_ns) {
             return;
         }
-        self.schedule(at_ns, Event::Turn(core));
-        self.turns[index] = Some((at_ns, self.last_event));
+        self.turns[index] = Some(self.events.push(at_ns, Event::Turn(core)));
     }
 }

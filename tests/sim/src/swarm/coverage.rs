@@ -1,7 +1,7 @@
 //! Counts the runs in which each pair of features was active.
 //!
-//! Every pair is valid. Ordered writes and spread leaders exclude each other at any one time, but a
-//! run changes between them.
+//! Ordered writes and spread leaders exclude each other at any one time, but a run changes between
+//! them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,13 +22,14 @@ impl Coverage {
         self.0.iter().copied().fold(Features::default(), Features::union)
     }
 
-    /// The pairs that no run had active.
+    /// The valid pairs that no run had active.
     pub fn missing_pairs(&self) -> Vec<Features> {
         let all = Features::ALL.iter();
         let pairs = all.clone().enumerate().flat_map(|(position, first)| {
             all.clone().skip(position + 1).map(move |second| first.union(second))
         });
-        pairs.filter(|pair| self.count(*pair) == 0).collect()
+        let conflicts = super::CONFLICTS.map(|pair| Features::of(&pair));
+        pairs.filter(|pair| !conflicts.contains(pair) && self.count(*pair) == 0).collect()
     }
 
     fn count(&self, pair: Features) -> usize {

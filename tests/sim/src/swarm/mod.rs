@@ -11,15 +11,33 @@ use engine::rng::Rng;
 pub use self::coverage::Coverage;
 use crate::cluster_sim::plan::Plan;
 use crate::features::Feature::{
-    ActiveCores, Archive, Encryption, MixedSettings, Sessions, Splits, SpreadLeaders, Standby,
+    Archive, DataTypes, Encryption, LargeValues, MixedSettings, OperatorCommands, ReadReplica,
+    Sessions, Splits, SpreadLeaders, Standby, UserLimits,
 };
-use crate::features::Features;
+use crate::features::{Feature, Features};
 use crate::scenario::{Scenario, Simulation};
 use crate::sim;
 
 /// The simulator of one node lacks these.
-const OF_CLUSTERS: Features =
-    Features::of(&[Splits, SpreadLeaders, Archive, Standby, MixedSettings, Sessions]);
+const OF_CLUSTERS: Features = Features::of(&[
+    Splits,
+    SpreadLeaders,
+    Archive,
+    Standby,
+    MixedSettings,
+    Sessions,
+    ReadReplica,
+    UserLimits,
+    DataTypes,
+    LargeValues,
+    OperatorCommands,
+]);
+
+/// The first feature of each pair brings the second along.
+const DEPENDENCIES: [[Feature; 2]; 2] = [[Standby, Archive], [UserLimits, Sessions]];
+
+/// A read replica needs a single leader. The checks of a standby know only its founders.
+const CONFLICTS: [[Feature; 2]; 2] = [[ReadReplica, SpreadLeaders], [ReadReplica, Standby]];
 
 /// The run of one seed.
 #[derive(Clone, Copy, Debug)]
@@ -33,9 +51,8 @@ impl Swarm {
         let is_drawn = |feature: &Features| match *feature {
             // A standby doubles the nodes, and its runs are the longest.
             _ if feature.has(Standby) => rng.below(16) < eighths,
-            // Separate generators, so that other draws are unaffected.
-            Features::SHARED_CONNECTIONS => Rng::new(seed ^ 0x5AA2_ED00).below(8) < eighths,
-            _ if feature.has(ActiveCores) => Rng::new(seed ^ 0xAC71_7E00).below(8) < eighths,
+            // These take much time too, or would nearly always bring sessions along.
+            _ if feature.has(DataTypes) || feature.has(UserLimits) => rng.below(16) < eighths,
             _ => rng.below(8) < eighths,
         };
         let drawn =
@@ -47,11 +64,7 @@ impl Swarm {
             let plan = sim::world::Plan { encrypts, ..sim::world::Plan::of_seed(seed) };
             return Swarm(Scenario { features, simulation: Simulation::Node(plan) });
         }
-        let features = match features.has(Standby) {
-            true if excluded.has(Archive) => features.without(Features::of(&[Standby])),
-            true => features.with(Archive),
-            false => features,
-        };
+        let features = make_valid(features, required, excluded);
         let simulation = Simulation::Cluster(cluster_plan(seed, features, rng));
         Swarm(Scenario { features, simulation })
     }
@@ -71,6 +84,23 @@ impl Swarm {
     }
 }
 
+fn make_valid(mut features: Features, required: Features, excluded: Features) -> Features {
+    for [feature, needed] in DEPENDENCIES {
+        features = match features.has(feature) {
+            true if excluded.has(needed) => features.without(Features::of(&[feature])),
+            true => features.with(needed),
+            false => features,
+        };
+    }
+    for pair @ [first, second] in CONFLICTS {
+        if features.includes(Features::of(&pair)) {
+            let dropped = if required.has(first) { second } else { first };
+            features = features.without(Features::of(&[dropped]));
+        }
+    }
+    features
+}
+
 fn cluster_plan(seed: u64, features: Features, rng: &mut Rng) -> Plan {
     let nodes = [3, 3, 4, 5][rng.below(if features.has(Standby) { 3 } else { 4 }) as usize];
     let drawn = Plan::of_seed(seed, nodes);
@@ -80,16 +110,22 @@ fn cluster_plan(seed: u64, features: Features, rng: &mut Rng) -> Plan {
         archives,
         archive_mistakes: archives && rng.below(3) == 0,
         forgetful: rng.below(6) == 0,
+        documents: features.has(DataTypes),
+        has_large_commands: features.has(LargeValues),
+        has_large_strings: features.has(LargeValues) && rng.below(3) == 0,
+        all_huge: features.has(LargeValues) && rng.below(2) == 0,
         ..drawn
     };
     if features.has(Splits) {
         plan = plan.split();
-    } else if rng.below(6) == 0 && !features.has(Standby) {
+    } else if rng.below(6) == 0 && !features.has(Standby) && !features.has(ReadReplica) {
         plan = plan.with_loss();
     }
     if features.has(SpreadLeaders) {
         return plan.spread();
     }
-    let takes_replica = !(plan.upgrades || plan.grows || plan.loses_node || features.has(Standby));
-    Plan { has_read_replica: takes_replica && rng.below(3) == 0, ..plan }
+    match features.has(ReadReplica) {
+        true => Plan { has_read_replica: true, upgrades: false, grows: false, ..plan },
+        false => plan,
+    }
 }

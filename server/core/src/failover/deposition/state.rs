@@ -29,6 +29,12 @@ pub(crate) struct Deposition {
     pub(super) report_count: usize,
 }
 
+impl Deposition {
+    pub(crate) fn frozen_clients(&self) -> impl Iterator<Item = ConnId> {
+        self.clients.iter().map(|client| client.conn)
+    }
+}
+
 pub(super) struct FrozenClient {
     pub(super) conn: ConnId,
     /// No unanswered command has run before this time.

@@ -2,9 +2,12 @@
 
 use base::limits::LOG_PER_CHECKPOINT;
 use faults::Fault;
+use replication::group::NodeId;
+use server_core::mesh::members::MembershipChange;
 
 use super::super::bounds::{leader, others};
 use super::super::exactly_once::flat;
+use super::super::regressions::{serving_machine, spread};
 use super::super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
 use super::*;
 
@@ -46,6 +49,29 @@ fn leader_of_other_shards_beyond_a_broken_link_resigns() {
 
 /// A drained node delays its campaigns only while it hears a node that may lead. Otherwise each
 /// further round of the election would take seven timeouts.
+/// The shard's leader reaches only a drained node, to which it may hand nothing over.
+#[test]
+fn spread_leader_beyond_a_broken_link_resigns() {
+    let scene = |seed| {
+        let mut world =
+            World::with_leader(Plan { shards: 2, redirects: true, ..quiet_plan(seed) })?;
+        spread(&mut world)?;
+        let leaders = [0, 1].map(|shard| serving_machine(&world, shard));
+        let [Some(first), Some(stray)] = leaders else { return Err("no leader".into()) };
+        let drained = NodeId((3 - first - stray) as u64 + 1);
+        world.order(MembershipChange::Drain(drained));
+        world.pass_time(1_000 * MS)?;
+        world.cut_for_good(&both_ways(&[(first, stray)]));
+        world.pass_time(10_000 * MS)?;
+        let writer = world.open_client(first);
+        match world.run_command(writer, &format!("SET {} 1", key_in(1, 2)))? {
+            Reply::Simple(_) => Ok(()),
+            other => Err(format!("the connected majority cannot write: {other:?}")),
+        }
+    };
+    check_scene(4, scene, Fault::StrayShardsKept, "cannot write");
+}
+
 #[test]
 fn majority_of_drained_nodes_elects_a_leader_soon() {
     let scene = |seed| {

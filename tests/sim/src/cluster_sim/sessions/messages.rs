@@ -7,6 +7,7 @@ use super::Role;
 use super::reference::take_frames;
 use super::script::encode_line;
 use crate::cluster_sim::client::Client;
+use crate::cluster_sim::disconnects::Unanswered;
 use crate::cluster_sim::world::{Event, World};
 use crate::sim::client::Reply;
 
@@ -30,6 +31,7 @@ type MessageId = (u64, u64);
 #[derive(Default)]
 pub(in crate::cluster_sim) struct Publisher {
     last_number: u64,
+    sent_ns: u64,
     /// For each awaited reply, the message that it acknowledges, if any.
     awaited: VecDeque<Option<u64>>,
     received: Vec<u8>,
@@ -68,6 +70,21 @@ impl World {
         !(self.plan.upgrades || self.is_standby() || self.may_have_lacked_space())
     }
 
+    pub(in crate::cluster_sim) fn may_close_publisher(
+        &self,
+        client: usize,
+        it: &Publisher,
+    ) -> bool {
+        let commands = Unanswered {
+            since_ns: it.sent_ns,
+            may_write: true,
+            may_publish: true,
+            has_unlogged: false,
+            is_irregular: false,
+        };
+        !it.awaited.is_empty() && self.is_in_doubt(client, commands)
+    }
+
     pub(super) fn publisher_step(&mut self, client: usize) {
         if !self.connect_client(client) {
             return;
@@ -85,6 +102,7 @@ impl World {
             true => (PUBLICATIONS.len() as u64, 1 + self.rng.below(PIPELINE_MESSAGES_MAX)),
             false => (1, 1),
         };
+        publisher.sent_ns = self.now_ns;
         let mut bytes = Vec::new();
         for _ in 0..count {
             publisher.last_number += 1;
@@ -150,7 +168,7 @@ impl World {
             let message = parse_message(payload).ok_or(format!("no message: {parts:?}"))?;
             let ((connection, number), deliveries) = (message, &mut self.sessions.deliveries);
             match subscriber.last.insert(connection, number) {
-                Some(last) if are_leases_in_doubt || number == last + 1 => {}
+                Some(last) if number == last + 1 || are_leases_in_doubt && number > last => {}
                 Some(last) if number > last => {
                     let missed = deliveries.missed.entry(connection).or_insert(last + 1);
                     *missed = (last + 1).min(*missed);

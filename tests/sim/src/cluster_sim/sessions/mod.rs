@@ -8,18 +8,19 @@
 
 mod messages;
 mod reference;
-mod script;
+pub(super) mod script;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 
-use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
 
 use self::messages::{Deliveries, Publisher, Subscriber};
 use self::reference::{Frame, Reference, take_frames};
 use super::client::Client;
+use super::disconnects::Unanswered;
+use super::operator_commands::OperatorClient;
 use super::plan::{Plan, Trouble};
 use super::shared_clients::SharedRole;
 use super::talk::redirect_target;
@@ -34,19 +35,26 @@ const PIPELINES_MAX: u64 = 8;
 const THINK_NS_MAX: u64 = 100_000_000;
 /// Each connection adds two users to the cluster.
 const CONNECTIONS_MAX: u64 = 25;
+const BEHIND: &[u8] = b"may be behind what this connection has seen";
+const AUDIT_NS_MAX: u64 = 60_000_000_000;
 
 #[derive(Default)]
 pub(super) struct Sessions {
     reference: Option<Reference>,
     deliveries: Deliveries,
+    /// A session has compared all its data with those of the reference.
+    is_audited: bool,
+    /// The sessions go on until then, although the other clients have ended.
+    awaits_audit: bool,
 }
 
-/// What a client of this module, or of `shared_clients`, does.
+/// What a client of this module, of `shared_clients` or of `operator_commands` does.
 pub(super) enum Role {
     Session { connections: u64, current: Option<Box<Session>> },
     Publisher(Publisher),
     Subscriber(Subscriber),
     Shared(Box<SharedRole>),
+    Operator(OperatorClient),
 }
 
 /// The state of one connection.
@@ -58,26 +66,23 @@ pub(super) struct Session {
     has_subscribed: bool,
     has_tracked: bool,
     has_logged_in: bool,
-    has_sent_readonly: bool,
-    /// It has sent a pipeline to a node that had a single leader.
-    has_used_single_leader: bool,
+    /// Whether READONLY may be in force after all commands that were sent.
+    is_readonly: bool,
+    /// It may have been in force at some point of the current pipeline.
+    was_readonly: bool,
+    /// The current pipeline has a command that is not one of data or of transactions.
+    is_irregular: bool,
+    /// Its node has refused a read, because it may be behind what the session has seen.
+    is_told_to_leave: bool,
     /// [`World::has_stale_users`] was true since the current pipeline was sent.
     saw_stale_users: bool,
     /// Whether the reference has watched keys, after all commands that were sent.
     is_watching: bool,
-    baseline: Baseline,
-    /// When the last pipeline was sent.
+    /// When the last pipeline was sent, and the one before it.
     sent_ns: u64,
+    previous_sent_ns: u64,
     expected: VecDeque<Expected>,
     received: Vec<u8>,
-}
-
-/// A node's counts at the time at which a connection was made.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Baseline {
-    leader_changes: u64,
-    disconnects: [u64; 6],
-    checkpoints: u64,
 }
 
 struct Expected {
@@ -98,6 +103,7 @@ impl Role {
             Role::Session { current, .. } => *current = None,
             Role::Publisher(publisher) => *publisher = Publisher::default(),
             Role::Subscriber(subscriber) => *subscriber = Subscriber::default(),
+            Role::Operator(operator) => *operator = OperatorClient::default(),
             Role::Shared(role) => {
                 role.refusal = None;
                 role.client.on_disconnect(std::mem::take(&mut role.is_settled));
@@ -130,6 +136,10 @@ impl World {
     pub(super) fn role_step(&mut self, client: usize) -> Result<(), String> {
         match self.clients[client].role {
             Some(Role::Shared(_)) => self.shared_step(client),
+            Some(Role::Session { .. }) if self.sessions.awaits_audit => {
+                return self.session_step(client);
+            }
+            Some(Role::Operator(_)) => self.operator_client_step(client),
             _ if self.left == 0 => {}
             Some(Role::Session { .. }) => return self.session_step(client),
             Some(Role::Publisher(_)) => self.publisher_step(client),
@@ -139,132 +149,69 @@ impl World {
         Ok(())
     }
 
+    /// Frequent faults may end every session early. So one must reach its audit without faults.
+    pub(super) fn audit_sessions(&mut self) -> Result<(), String> {
+        if self.sessions.reference.is_none() || self.sessions.is_audited {
+            return Ok(());
+        }
+        self.sessions.awaits_audit = true;
+        self.wake_clients();
+        self.run_until(AUDIT_NS_MAX, "the audit of a session", |world| world.sessions.is_audited)?;
+        self.sessions.awaits_audit = false;
+        Ok(())
+    }
+
     pub(super) fn on_role_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
         self.history.note(self.now_ns, || format!("client {client}: {}", bytes.escape_ascii()));
+        self.clients[client].heard_ns = self.now_ns;
         match self.clients[client].role {
             Some(Role::Session { .. }) => self.on_session_bytes(client, bytes),
             Some(Role::Publisher(_)) => self.on_publisher_bytes(client, bytes),
             Some(Role::Shared(_)) => self.on_shared_bytes(client, bytes),
+            Some(Role::Operator(_)) => self.on_operator_bytes(client, bytes),
             _ => self.on_sequence_bytes(client, bytes),
         }
     }
 
-    /// Fails if a node closes the connection of such a client without a documented cause.
-    /// `has_late_users`: this turn has brought new system records to a core that had no lease.
-    pub(super) fn check_close(
-        &mut self,
-        machine: usize,
-        wire: u64,
-        has_late_users: bool,
-    ) -> Result<(), String> {
-        let Some(connection) = self.wires.get_mut(wire).filter(|it| it.alive[0] && !it.broken)
-        else {
-            return Ok(());
-        };
-        let End::Client(client) = connection.ends[0] else { return Ok(()) };
-        let Some(role) = &self.clients[client].role else { return Ok(()) };
-        let is_leaving = self.machines[machine].told_to_stop
-            || self.splits_into.is_some() && !self.splits_online()
-            || !self.members().contains(&machine);
-        let is_explained = is_leaving
-            || match role {
-                Role::Session { current: Some(session), .. } => {
-                    has_late_users && session.has_logged_in || self.may_close(machine, session)
-                }
-                Role::Session { current: None, .. } => true,
-                Role::Publisher(_) | Role::Subscriber(_) => !self.has_only_hand_overs(),
-                Role::Shared(_) => self.may_close_shared(machine, client),
-            };
-        match is_explained {
-            true => Ok(()),
-            false => Err(format!("node {} closes client {client} without cause", machine + 1)),
-        }
-    }
-
-    fn may_close(&self, machine: usize, session: &Session) -> bool {
-        let is_bound_to_node = session.is_watching || session.has_tracked;
-        if session.has_subscribed && !self.has_only_hand_overs()
-            || self.plan.spreads && is_bound_to_node
+    /// Call this when a node sends bytes. It may close the connection before they arrive.
+    pub(super) fn note_farewell(&mut self, wire: u64, bytes: &[u8]) {
+        if let Some(End::Client(client)) = self.wires.get_mut(wire).map(|it| it.ends[0])
+            && let Some(session) = self.session_of(client).filter(|it| it.was_readonly)
         {
-            return true;
-        }
-        // The switch to spread leaders disconnects a READONLY client that read from the leader.
-        let may_have_read_ahead = session.has_sent_readonly && session.has_used_single_leader;
-        if may_have_read_ahead && self.sees_spread_leaders(machine) {
-            return true;
-        }
-        let has_changed = self.is_deposed_in_doubt(machine, session.baseline);
-        let acts_outside_log =
-            |it: &Expected| ["ACL ", "EXEC"].iter().any(|start| it.line.starts_with(start));
-        let has_unlogged = session.expected.iter().any(acts_outside_log);
-        let is_unknowable =
-            self.has_given_up(machine, session.baseline, session.sent_ns, has_unlogged);
-        let is_in_doubt = |it: &Expected| {
-            script::may_write(&it.line) && is_unknowable
-                || has_changed
-                || self.plan.spreads
-                || it.was_watching
-        };
-        !self.has_only_hand_overs() && session.expected.iter().any(is_in_doubt)
-    }
-
-    /// Whether a node was deposed since these counts, and has named a cause for a disconnect. With
-    /// redirects it needs none.
-    pub(super) fn is_deposed_in_doubt(&self, machine: usize, before: Baseline) -> bool {
-        self.leader_changes(machine) != before.leader_changes
-            && (self.plan.redirects || self.doubt_disconnects(machine) != before.disconnects)
-    }
-
-    pub(super) fn baseline(&self, machine: usize) -> Baseline {
-        Baseline {
-            leader_changes: self.leader_changes(machine),
-            disconnects: self.doubt_disconnects(machine),
-            checkpoints: self.checkpoints_received_by(machine),
+            session.is_told_to_leave |= bytes.windows(BEHIND.len()).any(|part| part == BEHIND);
         }
     }
 
-    /// A node's counts of the clients that it has disconnected in doubt, by cause.
-    pub(super) fn doubt_disconnects(&self, machine: usize) -> [u64; 6] {
-        let Some(node) = self.machines[machine].node() else { return [u64::MAX; 6] };
-        let counts = (0..node.cores()).map(|core| node.core(core).see().doubt_disconnects());
-        counts.fold([0; 6], |sums, counts| std::array::from_fn(|at| sums[at] + counts[at]))
-    }
-
-    /// Whether a follower has counted a disconnect since `before`, and the cause that it names is
-    /// true. The client has been waiting for a reply since `sent_ns`.
-    pub(super) fn has_given_up(
+    pub(super) fn may_close_session(
         &self,
-        machine: usize,
-        before: Baseline,
-        sent_ns: u64,
-        has_unlogged: bool,
+        client: usize,
+        session: &Session,
+        has_late_users: bool,
     ) -> bool {
-        let now = self.baseline(machine);
-        let [version, unlogged, _oversized, skipped, overdue, _withheld] =
-            std::array::from_fn(|at| now.disconnects[at] != before.disconnects[at]);
-        // Clocks have different rates, and some leap.
-        let has_waited = self.now_ns - sent_ns >= TUNNEL_PRIMARY_NS_MAX * 9 / 10;
-        let is_old = self.plan.grows || self.plan.upgrades;
-        version && self.plan.grows
-            || unlogged && has_unlogged
-            || skipped && (now.checkpoints != before.checkpoints || is_old && self.plan.splits)
-            || overdue && (has_waited || self.outcome.leaps > 0)
-    }
-
-    fn sees_spread_leaders(&self, machine: usize) -> bool {
-        self.machines[machine].node().is_some_and(|it| it.core(0).see().roster().layout.is_spread())
-    }
-
-    /// Whether each change of leader is planned, and none is made to fail.
-    pub(super) fn has_only_hand_overs(&self) -> bool {
-        let is_planned = matches!(self.plan.only, Some(Trouble::Failover | Trouble::Stop));
-        is_planned && !self.plan.buggify && !self.plan.spreads && !self.calm
-    }
-
-    /// Grows when a node gains or loses the lead, or answers a read that it cannot order.
-    pub(super) fn leader_changes(&self, machine: usize) -> u64 {
-        let Some(node) = self.machines[machine].node() else { return u64::MAX };
-        (0..node.cores()).map(|core| node.core(core).see().read_order().1).sum()
+        let (machine, baseline) = (self.clients[client].machine, self.clients[client].baseline);
+        let changes = &self.machines[machine].changes;
+        let has_line = |test: fn(&str) -> bool| session.expected.iter().any(|it| test(&it.line));
+        let watches = session.is_watching || session.expected.iter().any(|it| it.was_watching);
+        // The switch disconnects a client that has state at the leader, or may have read from it.
+        let is_switching = changes.switched_ns >= session.previous_sent_ns
+            && (watches || session.has_tracked || session.was_readonly);
+        // Nobody would invalidate the keys of a shard that another node leads now.
+        let loses_keys = session.has_tracked
+            && self.sees_spread_leaders(machine)
+            && changes.lost_lead_ns >= baseline.connected_ns;
+        let commands = Unanswered {
+            since_ns: session.sent_ns,
+            may_write: has_line(script::may_write),
+            may_publish: has_line(|line| line.starts_with("EVAL ") || line == "EXEC"),
+            has_unlogged: has_line(|line| line.starts_with("ACL ") || line == "EXEC"),
+            is_irregular: session.is_irregular || session.has_subscribed || session.has_tracked,
+        };
+        has_late_users && session.has_logged_in
+            || session.has_subscribed && self.may_lose_subscriber(client)
+            || session.is_told_to_leave && !self.has_only_hand_overs()
+            || is_switching
+            || loses_keys
+            || !session.expected.is_empty() && self.is_in_doubt(client, commands)
     }
 
     /// Whether a node has lost its lease and missed a change of the users. It then uses the last
@@ -303,13 +250,9 @@ impl World {
             }
         };
         self.history.note(self.now_ns, || format!("client {client} sends {pipeline}"));
-        let may_limit = !self.plan.upgrades && !self.plan.is_old && client.is_multiple_of(2);
+        let has_limits = self.plan.features.has(Feature::UserLimits);
+        let may_limit = has_limits && !self.plan.upgrades && client.is_multiple_of(2);
         let has_stale_users = self.has_stale_users(self.clients[client].machine);
-        let is_spread = self.sees_spread_leaders(self.clients[client].machine);
-        if let Some(session) = self.session_of(client) {
-            session.saw_stale_users = has_stale_users;
-            session.has_used_single_leader |= !is_spread;
-        }
         let Client { wire: Some(wire), role: Some(Role::Session { current, .. }), .. } =
             &mut self.clients[client]
         else {
@@ -318,7 +261,10 @@ impl World {
         let (Some(session), Some(reference)) = (current, &mut self.sessions.reference) else {
             return Ok(());
         };
-        session.sent_ns = self.now_ns;
+        session.previous_sent_ns = std::mem::replace(&mut session.sent_ns, self.now_ns);
+        session.saw_stale_users = has_stale_users;
+        session.was_readonly = session.is_readonly;
+        session.is_irregular = pipeline.split("; ").any(script::is_irregular);
         // The last command has a reply in any state.
         let mut bytes = Vec::new();
         for line in pipeline.split("; ").chain(["PING end"]) {
@@ -341,7 +287,8 @@ impl World {
         let Some(Role::Session { connections, .. }) = self.clients[client].role else {
             return false;
         };
-        if connections == CONNECTIONS_MAX || !self.connect_client(client) {
+        let is_spent = connections >= CONNECTIONS_MAX && !self.sessions.awaits_audit;
+        if is_spent || !self.connect_client(client) {
             return false;
         }
         let Some(reference) = &mut self.sessions.reference else { return false };
@@ -352,15 +299,17 @@ impl World {
                 false => format!("s{}:", state.connection),
             },
             reference_conn,
-            baseline: self.baseline(state.machine),
             sent_ns: self.now_ns,
+            previous_sent_ns: self.now_ns,
             pipelines_left: 2 + self.rng.below(PIPELINES_MAX),
             may_listen: self.rng.below(3) == 0,
             has_subscribed: false,
             has_tracked: false,
             has_logged_in: false,
-            has_sent_readonly: false,
-            has_used_single_leader: false,
+            is_readonly: false,
+            was_readonly: false,
+            is_irregular: false,
+            is_told_to_leave: false,
             saw_stale_users: false,
             is_watching: false,
             expected: VecDeque::new(),
@@ -396,7 +345,8 @@ impl World {
     }
 
     fn on_session_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
-        let leader_changes = self.leader_changes(self.clients[client].machine);
+        let Client { machine, baseline, .. } = self.clients[client];
+        let has_lost_order = self.leader_changes(machine) != baseline.leader_changes;
         let has_all_faults = self.plan.only.is_none();
         let are_leases_in_doubt = self.now_ns < self.history.leases_hold_ns();
         let has_stale_users = self.has_stale_users(self.clients[client].machine);
@@ -420,11 +370,9 @@ impl World {
                 .iter()
                 .any(|(text, has_cause)| *has_cause && frame.contains(text))
                 || expected.line == "EXEC" && expected.was_watching && frame.reply == Reply::Null
-                || has_all_faults
-                    && session.has_sent_readonly
-                    && session.baseline.leader_changes != leader_changes
+                || has_all_faults && session.was_readonly && has_lost_order
                 || session.saw_stale_users && is_stale
-                || are_leases_in_doubt;
+                || are_leases_in_doubt && !has_written;
             if !is_explained {
                 let [got, right] = [&frame, &expected.frame].map(|it| it.bytes.escape_ascii());
                 let line = expected.line;
@@ -436,11 +384,15 @@ impl World {
                 Reply::Error(text) => redirect_target(text),
                 _ => None,
             };
+            if frame.contains("OOM ") {
+                self.raise_limit();
+            }
             self.disconnect_client(client, target);
             return Ok(());
         }
         if session.expected.is_empty() {
-            Feature::Sessions.mark_active_if(session.pipelines_left == 0);
+            self.sessions.is_audited |= session.pipelines_left == 0;
+            Feature::Sessions.mark_active_if(self.sessions.is_audited);
             let think_ns = self.rng.below(THINK_NS_MAX);
             self.after(think_ns, Event::Step { client });
         }
@@ -466,7 +418,10 @@ impl Session {
         self.has_subscribed |= line.contains("SUBSCRIBE");
         self.has_tracked |= line.contains("TRACKING ON");
         self.has_logged_in |= line.contains("AUTH @");
-        self.has_sent_readonly |= line == "READONLY";
+        let has_reset = frames.front().is_some_and(|it| it.bytes == b"+RESET\r\n");
+        let ends_readonly = has_reset || line == "READWRITE" && is_ok;
+        self.is_readonly = line == "READONLY" || self.is_readonly && !ends_readonly;
+        self.was_readonly |= self.is_readonly;
         let expected = |frame| Expected { line: line.into(), frame, was_watching };
         self.expected.extend(frames.into_iter().map(expected));
         Ok(script::encode_line(&command))

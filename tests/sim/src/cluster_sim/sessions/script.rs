@@ -133,10 +133,16 @@ pub(super) fn with_prefix(line: &str, prefix: &str) -> String {
     Vec::from_iter(line.split(' ').map(named)).join(" ")
 }
 
-pub(super) fn encode_line(line: &str) -> Vec<u8> {
+pub(in crate::cluster_sim) fn encode_line(line: &str) -> Vec<u8> {
     encode(&Vec::from_iter(line.split(' ')))
 }
 
 pub(super) fn is_write(line: &str) -> bool {
     WRITES.contains(&line)
+}
+
+/// Whether a command does more than read or change data, in a transaction or outside one.
+pub(super) fn is_irregular(line: &str) -> bool {
+    let of_transactions = ["MULTI", "EXEC", "INCR @list"];
+    ![&WRITES[..], &READS, &WATCHES, &of_transactions].concat().contains(&line)
 }

@@ -16,31 +16,27 @@ use crate::sim::node::QueuedInput;
 
 const SEEDS: u64 = 6;
 
-/// Returns whether a session has reached its audit.
-fn run_seed(seed: u64, only: Trouble) -> Result<bool, String> {
+fn run_seed(seed: u64, only: Trouble) {
     let features = Features::DEFAULT.with(Feature::Sessions).into();
     let plan = Plan { features, nodes: 3, clients: 2, only: Some(only), ..plan(seed) };
     let (result, active) = Features::active_in(|| run(plan));
-    result.map_err(|violation| format!("seed {seed}, {only:?}: {violation}"))?;
-    Ok(active.has(Feature::Sessions))
+    assert_eq!(result.err(), None, "seed {seed}, {only:?}");
+    assert!(active.has(Feature::Sessions), "seed {seed}: no session has reached its audit");
 }
 
 #[test]
 fn sessions_equal_a_lone_server_through_hand_overs_and_kills() {
     for (seed, only) in [(0, Trouble::Failover), (7, Trouble::Stop), (8, Trouble::Kill)] {
-        assert!(run_seed(seed, only).unwrap(), "seed {seed}: no session has reached its audit");
+        run_seed(seed, only);
     }
 }
 
 #[test]
 #[ignore = "a long search"]
 fn sessions_equal_a_lone_server_in_many_seeds() {
-    let troubles = [Trouble::Failover, Trouble::Stop, Trouble::Kill, Trouble::Isolation];
-    let runs = (0..30).flat_map(|seed| troubles.map(|only| (seed, only)));
-    // Frequent faults may end every session of a run early.
-    let unaudited = Vec::from_iter(runs.filter(|(seed, only)| !run_seed(*seed, *only).unwrap()));
-    println!("no session has reached its audit in {unaudited:?}");
-    assert!(unaudited.len() <= 3);
+    for only in [Trouble::Failover, Trouble::Stop, Trouble::Kill, Trouble::Isolation] {
+        (0..30).for_each(|seed| run_seed(seed, only));
+    }
 }
 
 fn cluster(seed: u64) -> Result<World, String> {

@@ -4,9 +4,11 @@ use std::cell::OnceCell;
 
 use archive::catalogue::log_name;
 use archive::reader::Cursor;
+use archive::standby::follower::{Follower, Input, ShardState};
 use archive::standby::progress::Progress;
 use archive::standby::role::{Role, Standby};
 use faults::{Fault, plant};
+use replication::version::Version;
 
 use super::*;
 
@@ -182,6 +184,36 @@ fn switch_back_across_gap(delay_ticks: u64) -> Result<(), String> {
     (0..300).try_for_each(|_| pair.tick())?;
     assert_eq!(status(&pair.standby).ok_or("no leader")?.1.error, None);
     pair.primary.check_history()
+}
+
+/// Otherwise the base's keys would join those that the shard has, at the shard's old position.
+#[test]
+fn load_that_fails_at_its_first_part_begins_again() {
+    let mut pair = pair_without_faults(300).unwrap();
+    (0..200).try_for_each(|_| pair.tick()).unwrap();
+    let shard = ShardState {
+        shard: 0,
+        progress: Progress::default(),
+        has_keys: false,
+        cluster_version: Version::NEWEST.0,
+    };
+    let input = Input {
+        role: Standby { since: 1, epoch: 1, ..Standby::default() },
+        shards: vec![shard],
+        shard_count: pair.primary.plan.shards.into(),
+        system: Default::default(),
+        until_ms: i64::MAX,
+        entry: Default::default(),
+        local_history: 1,
+        nonce: 1,
+    };
+    let (store, mut follower) = (pair.primary.hosts.store(), Follower::default());
+    store.are_parts_unreadable.store(true, Relaxed);
+    let failed = follower.step(Ok(store), &input);
+    assert!(failed.error.is_some() && failed.batches.is_empty());
+    store.are_parts_unreadable.store(false, Relaxed);
+    let first = follower.step(Ok(store), &input).batches.remove(0);
+    assert_eq!(first.progress.epoch, 1, "{first:?}");
 }
 
 #[test]

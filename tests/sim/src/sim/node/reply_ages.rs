@@ -60,7 +60,9 @@ impl ReplyAges {
             }
         }
         let (last_turn_ns, before) = self.kept.entry(id).or_default();
-        let kept = Vec::from_iter(core.kept_replies());
+        // The replies of a frozen client could be stale. The world bounds that state.
+        let is_thawed = |it: &KeptReplies| core.frozen_clients().all(|conn| conn != it.0);
+        let kept = Vec::from_iter(core.kept_replies().filter(is_thawed));
         for (conn, bytes_in, bytes_out) in &kept {
             if let Some(Requests { arrivals_ns, .. }) = self.watched.get(conn) {
                 let is_one_arrival = arrivals_ns.front() == arrivals_ns.back();

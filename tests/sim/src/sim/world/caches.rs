@@ -55,7 +55,7 @@ impl World {
         self.run_until(|world| world.caches().all(Cache::is_audited))?;
         let until_ns = self.now_ns + AUDIT_NS_MAX;
         while let Some(missed) = self.find_missed_update() {
-            if self.now_ns > until_ns || self.events.is_empty() {
+            if self.now_ns > until_ns || self.events.next_ns().is_none() {
                 return Err(missed);
             }
             self.step()?;

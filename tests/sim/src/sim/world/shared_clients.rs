@@ -52,7 +52,7 @@ impl World {
             return Ok(());
         }
         let until_ns = self.now_ns + self.rng.below(FAULT_DELAY_NS_MAX);
-        self.run_until(|world| world.events.keys().next().is_none_or(|it| it.0 > until_ns))
+        self.run_until(|world| world.events.next_ns().is_none_or(|it| it > until_ns))
     }
 
     pub(super) fn audit_shared_clients(&mut self) -> Result<(), String> {
