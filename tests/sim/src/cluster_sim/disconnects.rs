@@ -69,7 +69,7 @@ fn update(flags: &mut Vec<bool>, at: u16, flag: bool) -> bool {
 }
 
 impl World {
-    /// Call this after each turn, before its effects. `local_ns` is the time that the turn has read.
+    /// Call this after each turn, before its effects. The turn has read the time `local_ns`.
     pub(super) fn note_changes(
         &mut self,
         machine: usize,

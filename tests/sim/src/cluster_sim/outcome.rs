@@ -67,7 +67,8 @@ counts! {
     wires_broken: usize = "broken connections",
     disk_failures: usize = "failed disks",
     disks_full: usize = "full disks",
-    /// Flipped bits, findings of them, fallbacks to an older checkpoint, refused starts, and machines replaced.
+    /// Flipped bits, findings of them, fallbacks to an older checkpoint, refused starts, and
+    /// machines replaced.
     rotten_logs: usize = "bits of logs flipped",
     rotten_checkpoints: usize = "of checkpoints",
     damage_found: usize = "found while running",

@@ -10,7 +10,7 @@
 //! | `\0resubscribe term kind more name…` | restores subscriptions that left the leader of `term` |
 //! | `\0resume term more position copies [start name]…` | restores subscriptions and their cursor |
 //! | `\0track caching on option…` | restores CLIENT TRACKING; `caching` is 1 after CLIENT CACHING |
-//! | `\0again last first` | commands follow whose messages a leader of these terms may have delivered |
+//! | `\0again last first` | the next commands may have published in one of these terms |
 //!
 //! ADR 112 explains `\0origin` and `\0keep`, and ADR 126 explains `\0resume`. Its `term` is 0
 //! unless a hand-over has moved the subscriber. A `start` is the kind as a byte, and a position.
