@@ -60,7 +60,8 @@ fn a_directory_that_was_made_anew_takes_no_write() {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("data");
         let server = Server::start(&directory, &["--cores", cores]).unwrap();
-        std::fs::remove_dir_all(&directory).unwrap();
+        // Just after its start, the server may still create a file during the removal.
+        assert!((0..100).any(|_| std::fs::remove_dir_all(&directory).is_ok()));
         std::fs::create_dir(&directory).unwrap();
         // The server checks the directory at most once a second.
         std::thread::sleep(Duration::from_secs(1));
