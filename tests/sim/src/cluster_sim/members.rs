@@ -137,7 +137,8 @@ impl World {
     /// Whether a node could call a peer from a new address. It cannot if it has missed the moves of
     /// all its peers, and then nobody knows where anybody is.
     fn knows_a_peer(&self, machine: usize, members: &[usize]) -> bool {
-        let roster = self.machines[machine].node().map(|node| node.core(0).see().roster());
+        // What the node has only heard from others is lost with its restart.
+        let roster = self.inspect(machine, 0).and_then(|it| Some(&it.members(0)?.roster));
         members.iter().filter(|peer| **peer != machine).any(|peer| {
             let listed = roster.and_then(|roster| roster.get(NodeId(*peer as u64 + 1)));
             let peer = &self.machines[*peer];
