@@ -29,8 +29,8 @@ const LOST_CONFIRMATION: &str = "panic: assertion `left == right` failed|is out 
 planted! {
     5_000;
     GroupAnswersBeforeSync 83 LOST_CONFIRMATION
-    LargeUnfenced 12 WRONG_DATA
-    LargeEntryRepeated 0 NO_PROGRESS
+    LargeUnfenced 30 WRONG_DATA
+    LargeEntryRepeated 2 NO_PROGRESS
     LeaseForEver 22 WRONG_DATA
     AnswersUncommitted 2 WRONG_DATA
     RepliesUnleased 226 WRONG_DATA
@@ -43,7 +43,7 @@ planted! {
     OpenTaken 33 WRONG_DATA
     DirectoriesUnchecked 83 NO_PROGRESS
     TunnelRepeats 249 WRONG_DATA
-    WatchForgotten 77 WRONG_DATA
+    WatchForgotten 80 WRONG_DATA
     LeasesToldKept 395 WRONG_DATA
     RemovesAnyway 69 NO_PROGRESS
     ReceivedUnchecked 196 "no valid checkpoint reaches it"
@@ -126,7 +126,7 @@ planted! {
     SealIgnored 0 "in vain for the seal|a sealed primary takes a write"
     SealUnchecked 1 "a replaced primary takes a write"
     SwitchIgnoresMemory 3 "OOM command|differs from|Register(|Pair(|Counter(|List("
-    ReaderSkipsGap 5 "differs from"
+    ReaderSkipsGap 8 "differs from"
 }
 
 /// These need a second cluster.
