@@ -2,13 +2,14 @@
 """Measures which lines of the core, the replication and the archive the swarm runs.
 
 It needs llvm-profdata and llvm-cov of the compiler's LLVM: `rustup component add llvm-tools`, or
-their folder in LLVM_TOOLS. Each run adds its seeds to the counts, until the measured crates change.
+their folder in LLVM_TOOLS.
 """
 
 import argparse
 import json
 import os
 import secrets
+import shutil
 import subprocess
 import sys
 from collections import Counter
@@ -49,7 +50,8 @@ def run_seed(seed: int) -> bool:
     environment = {**os.environ, "LLVM_PROFILE_FILE": f"{TARGET}/profiles/%4m.profraw"}
     result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if result.returncode != 0:
-        print(result.stdout[result.stdout.rfind("VIOLATION") :], flush=True)
+        violation = result.stdout.partition("VIOLATION: ")[2] or result.stderr
+        print(f"seed {seed} has ended with {result.returncode}: {violation}", flush=True)
     return result.returncode == 0
 
 
@@ -81,6 +83,8 @@ def main() -> None:
     build = ["cargo", "build", "--workspace", "--bin", "simulate", "--target-dir", str(TARGET)]
     environment = {**os.environ, "RUSTC_WRAPPER": str(SCRIPT), "QUORING_WRAPS_COMPILER": "1"}
     subprocess.run(build, cwd=ROOT, env=environment, check=True)
+    # The counts of an earlier build would credit lines that this swarm no longer runs.
+    shutil.rmtree(TARGET / "profiles", ignore_errors=True)
     with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
         results = list(pool.map(run_seed, range(options.seed, options.seed + options.seeds)))
     sys.exit(report() < PERCENT_MIN or not all(results))
