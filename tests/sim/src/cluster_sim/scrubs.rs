@@ -72,7 +72,8 @@ impl World {
         let host = &mut self.machines[machine];
         let is_scrubbed = |node: &&Node| {
             let tiering = &node.core(0).see().config().tiering;
-            tiering.mode != Mode::No && tiering.scrub_period_s > 0
+            let has_values = node.disk.values.state().files.values().any(|it| !it.is_empty());
+            has_values && tiering.mode != Mode::No && tiering.scrub_period_s > 0
         };
         let is_chosen = !self.plan.archive_mistakes && rng.below(2) == 0;
         let Some(node) = host.node().filter(is_scrubbed).filter(|_| is_chosen) else {
