@@ -7,6 +7,7 @@
 //! The host is the core that drives the group. A follower's promise is the time after a leader's
 //! message during which it grants no vote; the leader's lease depends on it.
 
+use faults::Fault;
 use raft::StateRole;
 use raft::eraftpb::Message;
 
@@ -229,7 +230,10 @@ impl Group {
     #[inline]
     pub(super) fn must_sync_before_campaign(&self) -> bool {
         let log = &self.raft.raft.raft_log;
-        self.role() != Role::Leader && self.is_sole_voter() && log.persisted < log.last_index()
+        self.role() != Role::Leader
+            && self.is_sole_voter()
+            && log.persisted < log.last_index()
+            && !Fault::SoleVoterCampaignsEarly.is_injected()
     }
 
     /// Whether this node is the sole voter. Learners then need plain heartbeats.

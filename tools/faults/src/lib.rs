@@ -619,5 +619,9 @@ listed_enum! {
         EventLossUncounted,
         /// A client may write to an event stream.
         EventStreamUnguarded,
+        /// A replica that has jumped past an undecided entry postpones its answer to a backfill.
+        JumpedDonorPostpones,
+        /// A sole voter campaigns while a write to its log is in progress.
+        SoleVoterCampaignsEarly,
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use faults::Fault;
+
 use super::{PREFIX, Peers, REQUEST, Request, marker_name, part_name};
 use crate::Result;
 use crate::catalogue::Catalogue;
@@ -205,7 +207,8 @@ impl Scan {
         else {
             return false;
         };
-        let has_jumped = self.final_points().any(|(id, decided)| id == *shard && decided >= index);
+        let has_jumped = self.final_points().any(|(id, decided)| id == *shard && decided >= index)
+            && !Fault::JumpedDonorPostpones.is_injected();
         let entries = self.entries.get(usize::from(*shard));
         !has_jumped && entries.is_some_and(|it| it.is_undecided(index))
     }

@@ -30,6 +30,8 @@ pub(super) struct Changes {
     is_serving: Vec<bool>,
     /// By core.
     is_spread: Vec<bool>,
+    /// By core: the clients that it has disconnected for a command outside the log.
+    unlogged_counts: Vec<u64>,
     /// By core: its first frozen client, and since when by the machine's clock.
     frozen: BTreeMap<u16, (ConnId, u64)>,
 }
@@ -63,9 +65,9 @@ impl Changes {
 }
 
 /// Sets an element of a list that grows as needed. Returns whether the element has changed.
-fn update(flags: &mut Vec<bool>, at: u16, flag: bool) -> bool {
-    flags.resize(flags.len().max(usize::from(at) + 1), false);
-    std::mem::replace(&mut flags[usize::from(at)], flag) != flag
+fn update<T: Copy + Default + PartialEq>(list: &mut Vec<T>, at: u16, value: T) -> bool {
+    list.resize(list.len().max(usize::from(at) + 1), T::default());
+    std::mem::replace(&mut list[usize::from(at)], value) != value
 }
 
 impl World {
@@ -91,6 +93,10 @@ impl World {
         }
         if update(&mut changes.is_spread, core, view.has_spread_leaders()) {
             changes.switched_ns = now_ns;
+        }
+        let [_, unlogged_count, ..] = view.doubt_disconnects();
+        if update(&mut changes.unlogged_counts, core, unlogged_count) {
+            self.unlogged_disconnect_ns = now_ns;
         }
         let Some(conn) = view.frozen_clients().next() else {
             changes.frozen.remove(&core);
@@ -173,8 +179,9 @@ impl World {
             || withheld && was_deposed && may_write && host.shards() > 1;
         // The next leader refuses to repeat a message, so the client's node counts nothing.
         let mut nodes = (0..self.machines.len()).filter_map(|machine| self.inspect(machine, 0));
-        let may_repeat_message =
-            may_have_bypassed && (is_old || nodes.any(|it| it.knows_unlogged_message()));
+        let may_repeat_message = may_have_bypassed
+            && self.unlogged_disconnect_ns >= since_ns
+            && (is_old || nodes.any(|it| it.knows_unlogged_message()));
         !self.has_only_hand_overs()
             && (is_confirmed && (may_write || was_deposed)
                 || was_deposed && self.plan.redirects

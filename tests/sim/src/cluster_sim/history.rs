@@ -239,7 +239,8 @@ impl History {
             _ => false,
         };
         let newest = self.records.iter().filter(is_present).max_by_key(|record| record.asked_ns);
-        let Some(newest) = newest.filter(|_| self.unreliable_leases.is_empty()) else {
+        // A state with a write from after the last jump of a clock was cut under valid leases.
+        let Some(newest) = newest.filter(|it| it.asked_ns >= self.leases_hold_ns()) else {
             return Ok(());
         };
         let pushes =

@@ -87,6 +87,8 @@ pub mod talk;
 pub mod timeouts;
 pub mod transaction;
 pub mod upgrades;
+#[cfg(test)]
+mod vacancies;
 pub(crate) mod wipes;
 pub(crate) mod wires;
 pub mod world;

@@ -50,6 +50,8 @@ pub struct Plan {
     pub archives: bool,
     /// An operator then starts copies against that archive, and deletes its bases.
     pub archive_mistakes: bool,
+    /// The cluster that begins as a standby applies its source's writes with a delay.
+    pub delays_standby: bool,
     /// Three nodes in four encrypt their files, each with keys of its own.
     pub encrypts: bool,
     /// Clients use `sim::tally`, unless older binaries take part.
@@ -128,6 +130,7 @@ impl Plan {
             events: (14..26).contains(&(seed % 29)),
             archives: seed % 17 < 5,
             archive_mistakes: seed % 17 < 3,
+            delays_standby: false,
             encrypts: seed % 19 < 9,
             tallies: Plan::tallies_of(seed),
             documents: Plan::documents_of(seed),

@@ -173,6 +173,7 @@ pub fn plan(seed: u64) -> Plan {
         events: false,
         archives: false,
         archive_mistakes: false,
+        delays_standby: false,
         encrypts: false,
         tallies: false,
         documents: false,

@@ -11,6 +11,7 @@ use super::plan::Plan;
 use super::scripted::{TIMEOUT_NS, check_scene, on_seeds, quiet_plan};
 use super::spread::key_in;
 use super::world::World;
+use crate::planted::assert_detects;
 use crate::sim::client::Reply;
 
 fn hand_over(world: &mut World, to: usize) -> Result<(), String> {
@@ -417,4 +418,27 @@ fn incomplete_database_serves_only_its_loader_through_failovers_and_restarts() {
         })
     };
     check_scene(6, scene, Fault::IncompleteDatabaseServes, "an application gets");
+}
+
+/// The leader resigns because its disk hangs, and no other node can be elected instead.
+#[test]
+fn sole_voter_campaigns_only_once_its_disk_has_recovered() {
+    let scene = |seed| {
+        let mut world = World::with_leader(quiet_plan(seed))?;
+        let last = leader(&world);
+        for machine in others(last) {
+            world.order(MembershipChange::Remove(NodeId(machine as u64 + 1)));
+            world.pass_time(2_000 * MS)?;
+        }
+        assert_eq!(world.voters_of(0), [last]);
+        let client = world.open_client(last);
+        world.machines[last].disk_stands_until_ns = world.now_ns + TIMEOUT_NS;
+        world.send_commands(client, "SET a 1")?;
+        world.run_until(TIMEOUT_NS, "a resignation", |world| world.newest_leader().is_none())?;
+        world.run_until(2 * TIMEOUT_NS, "an election", |world| world.newest_leader().is_some())?;
+        let client = world.open_client(last);
+        world.run_ok(client, "SET a 2")
+    };
+    on_seeds(2, scene).unwrap();
+    assert_detects(Fault::SoleVoterCampaignsEarly, "panic: assertion", || on_seeds(2, scene));
 }

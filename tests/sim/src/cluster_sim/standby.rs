@@ -2,7 +2,8 @@
 //!
 //! An operator switches between them, and sometimes cancels or abandons a switch. The clients move
 //! along, so one history must be linearizable across the switches. A forced promotion ends the run.
-//! Some standbys begin with too little memory, and some primaries restart after they are replaced.
+//! Some standbys have a delay or begin with too little memory, and some primaries restart after
+//! they are replaced.
 
 use std::mem::{swap, take};
 use std::sync::atomic::Ordering::Relaxed;
@@ -48,8 +49,11 @@ struct Pair {
     is_promotion_ordered: bool,
 }
 
-/// Gives some standbys a limit under which they would evict every key.
+/// Gives some standbys a delay, and some a limit under which they would evict every key.
 pub(super) fn configure(config: &mut Config, plan: &Plan, is_standby: bool) {
+    if is_standby && plan.delays_standby {
+        config.archive.standby.delay_ms = Some(300 << (plan.seed % 4));
+    }
     if is_standby && plan.seed % 4 == 3 && !plan.features.has(Feature::Eviction) {
         config.maxmemory_bytes = 1;
         config.set("maxmemory-policy", "allkeys-random").expect("the policy exists");
@@ -216,13 +220,29 @@ impl Pair {
         self.primary.written_ns.map_or(Ok(()), |_| Err("a replaced primary takes a write".into()))
     }
 
+    /// The promotion may remain unfinished, since the standby can pass that time meanwhile.
+    fn promote_to_present_time(&mut self) -> Result<(), String> {
+        let catalogue = Catalogue::fetch(&self.primary.hosts.store().inner)?.unwrap_or_default();
+        let Some(time_ms) = catalogue.last_cut.map(|cut| cut.point.time_ms) else { return Ok(()) };
+        let force = Force { until_ms: Some(time_ms), is_offline: false };
+        self.drive(&|standby_status, _| promotion::forced(standby_status, force), FAULTY_TICKS)?;
+        match Seal::fetch(&self.primary.hosts.store().inner)? {
+            Some(seal) if seal.time_ms > time_ms => Err(format!("{seal:?} is after {time_ms}")),
+            _ => Ok(()),
+        }
+    }
+
     fn force_promotion(&mut self) -> Result<(), String> {
         let handed_over = self.promoted.clone();
         (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
         if self.primary.plan.seed % 3 == 1 {
             self.lose_primary()?;
         }
-        let force = Force { until_ms: None, is_offline: false };
+        let until_ms = self.standby.plan.delays_standby.then_some(i64::MAX);
+        let force = Force { until_ms, is_offline: false };
+        if until_ms.is_some() {
+            self.promote_to_present_time()?;
+        }
         // The store slows down when the promotion has begun, and leaders are at different cuts.
         let until_apart =
             |standby_status: &Status, _: &Status| match promotion::forced(standby_status, force)? {

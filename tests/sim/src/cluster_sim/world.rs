@@ -198,6 +198,8 @@ pub struct World {
     pub(super) records_with_scripts: std::collections::BTreeSet<usize>,
     /// See [`World::may_be_busy`].
     pub(super) busy_until_ns: u64,
+    /// When a node has last disconnected a client for a command that may act outside the log.
+    pub(super) unlogged_disconnect_ns: u64,
     /// The leader by shard and term.
     pub leaders: BTreeMap<(u16, u64), usize>,
     /// The error of a node that failed without a disk fault.
@@ -286,6 +288,7 @@ impl World {
             evictions: Default::default(),
             records_with_scripts: Default::default(),
             busy_until_ns: 0,
+            unlogged_disconnect_ns: 0,
             leaders: BTreeMap::new(),
             unexplained: None,
             outcome: Outcome::default(),

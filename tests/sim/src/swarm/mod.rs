@@ -109,6 +109,7 @@ fn cluster_plan(seed: u64, features: Features, rng: &mut Rng) -> Plan {
         encrypts: features.has(Encryption),
         archives,
         archive_mistakes: archives && rng.below(3) == 0,
+        delays_standby: seed % 7 < 3,
         forgetful: rng.below(6) == 0,
         documents: features.has(DataTypes),
         has_large_commands: features.has(LargeValues),
