@@ -264,7 +264,7 @@ impl Follower {
         }
     }
 
-    /// `next_ms` is the time of the cut that waits for its delay.
+    /// `next_ms` is the time of a cut that waits for its delay.
     fn record_future_cuts(
         &mut self,
         store: &dyn ObjectStore,
@@ -310,6 +310,9 @@ impl Follower {
     ) -> Result<()> {
         let ((catalogue, history), role) = (fetch_source(store, input)?, &input.role);
         let newest = catalogue.last_cut.as_ref().map_or(0, |cut| cut.point.number);
+        // At a gap no reader meets the cuts, and a base among them must still become due.
+        let newest_ms = catalogue.last_cut.as_ref().map(|cut| cut.point.time_ms);
+        self.record_future_cuts(store, input, newest_ms)?;
         let is_any_loading = lanes.iter().any(|lane| lane.progress.is_loading());
         let is_unadopted =
             role.epoch > role.since && lanes.iter().all(|lane| lane.progress.epoch != role.epoch);
@@ -439,7 +442,11 @@ impl Follower {
         input: &Input,
     ) -> Result<Option<Plan>> {
         let (ranges, last_cut) = (catalogue.restorable(), self.last_cut(input));
+        // A base from the future is due only by its sighting, so a search by time would miss it.
+        let newest_base = catalogue.bases.iter().rfind(|it| self.allows(it.from, input));
+        let sighted_base = newest_base.filter(|it| it.from.time_ms > input.until_ms);
         let target = match ranges.iter().rfind(|range| self.allows(range.first, input)) {
+            Some(_) if let Some(base) = sighted_base => Target::Cut(base.from.number),
             Some(range) if range.last.time_ms > input.until_ms => Target::TimeMs(input.until_ms),
             Some(range) => Target::Cut(range.last.number),
             None if self.gap.is_some() || input.role.is_promoting() => return Ok(None),

@@ -52,7 +52,8 @@ struct Pair {
 /// Gives some standbys a delay, and some a limit under which they would evict every key.
 pub(super) fn configure(config: &mut Config, plan: &Plan, is_standby: bool) {
     if is_standby && plan.delays_standby {
-        config.archive.standby.delay_ms = Some(300 << (plan.seed % 4));
+        // The delay stays below the shortest window of an archive.
+        config.archive.standby.delay_ms = Some(200 << (plan.seed % 3));
     }
     if is_standby && plan.seed % 4 == 3 && !plan.features.has(Feature::Eviction) {
         config.maxmemory_bytes = 1;

@@ -70,21 +70,50 @@ fn stopping_standby_archives_all_that_it_has_applied() {
     assert!(found.unwrap_err().contains("the stop"));
 }
 
-#[test]
-fn cut_from_the_future_waits_only_for_the_delay() {
-    const DELAY_MS: u64 = 2_000;
-    let pass_ms = |pair: &mut Pair, ms: u64| {
-        (0..ms * 1_000_000 / TICK_NS).try_for_each(|_| pair.tick()).unwrap();
-    };
-    let applied_cut = |pair: &Pair| {
-        status(&pair.standby).and_then(|it| it.1.shards.iter().map(|it| it.1.cursor.cut).min())
-    };
-    let mut pair = pair_without_faults(u64::MAX).unwrap();
+const DELAY_MS: u64 = 2_000;
+
+fn pass_ms(pair: &mut Pair, ms: u64) {
+    (0..ms * 1_000_000 / TICK_NS).try_for_each(|_| pair.tick()).unwrap();
+}
+
+fn applied_cut(pair: &Pair) -> Option<u64> {
+    status(&pair.standby).and_then(|it| it.1.shards.iter().map(|it| it.1.cursor.cut).min())
+}
+
+fn delayed_pair(base_every_ms: u64) -> Pair {
+    let mut pair = pair_without_faults(base_every_ms).unwrap();
     for machine in 0..3 {
         pair.standby.machines[machine].config.archive.standby.delay_ms = Some(DELAY_MS);
         pair.standby.stop(machine, false, 1);
     }
     pass_ms(&mut pair, 3 * DELAY_MS);
+    pair
+}
+
+#[test]
+fn base_from_the_future_bridges_a_gap_after_the_delay() {
+    let mut pair = delayed_pair(300);
+    pair.primary.machines.iter_mut().for_each(|it| it.set_wall_clock(86_400_000));
+    let fetch = |pair: &Pair| Catalogue::fetch(&pair.primary.hosts.store().inner).unwrap().unwrap();
+    let first_lost = fetch(&pair).object + 1;
+    // The standby stands still meanwhile, so it reads no cut from the future before the gap.
+    for _ in 0..20 {
+        pair.primary.left = 6;
+        pair.primary.wake_clients();
+        pair.now_ns += 10 * TICK_NS;
+        pair.primary.run_to(pair.now_ns).unwrap();
+    }
+    let Catalogue { object, last_cut, .. } = fetch(&pair);
+    let damaged = (first_lost..object).map(|number| (log_name(number), vec![0; 99]));
+    pair.primary.hosts.store().inner.objects().extend(damaged);
+    (0..3).for_each(|machine| pair.standby.stop(machine, false, 1));
+    pass_ms(&mut pair, 6 * DELAY_MS);
+    assert!(applied_cut(&pair) > last_cut.map(|it| it.point.number), "{:?}", status(&pair.standby));
+}
+
+#[test]
+fn cut_from_the_future_waits_only_for_the_delay() {
+    let mut pair = delayed_pair(u64::MAX);
     let mut newest_cut = None;
     for ahead_ms in [86_400_000, 0] {
         pair.primary.machines.iter_mut().for_each(|it| it.set_wall_clock(ahead_ms));
