@@ -365,5 +365,11 @@ impl Drop for Server {
         // Already ended after `kill` and `stop`.
         let _ = self.child.kill();
         let _ = self.child.wait();
+        // The cause of a failure that depends on timing is often only in the log.
+        if let (true, Ok(log)) = (std::thread::panicking(), self.log.get_mut()) {
+            let unread = Vec::from_iter(log.try_iter());
+            let last = unread[unread.len().saturating_sub(LAST_LINES)..].join("\n");
+            eprintln!("the last log lines of the server at {}:\n{last}", self.address);
+        }
     }
 }

@@ -100,6 +100,30 @@ fn delayed_command_of_a_tracking_client_keeps_its_reply_mode_at_a_new_leader() {
     on_seeds(2, scene).unwrap();
 }
 
+#[test]
+fn delayed_writes_at_followers_run_once_through_a_failover() {
+    let scene = |seed| {
+        let mut world = World::with_leader(Plan { shards: 2, cores: 2, ..quiet_plan(seed) })?;
+        let first = leader(&world);
+        let clients = [1, 2].map(|step| world.open_client((first + step) % 3));
+        world.run_ok(clients[0], "ACL SETUSER slow on >p ~* +@all maxrate=200")?;
+        clients.iter().try_for_each(|client| world.run_ok(*client, "AUTH slow p"))?;
+        for (client, command) in clients.into_iter().zip(["INCR a", "INCR b"]) {
+            world.send_commands(client, &[command; 500].join("; "))?;
+        }
+        let delay_ns = world.rng.below(2_000 * MS);
+        world.pass_time(delay_ns)?;
+        world.stop(first, false, 3 * TIMEOUT_NS);
+        clients.into_iter().try_for_each(|client| {
+            (1..=500).try_for_each(|count| match world.next_reply(client)? {
+                Reply::Integer(value) if value == count => Ok(()),
+                other => Err(format!("write {count} is answered with {other:?}")),
+            })
+        })
+    };
+    on_seeds(4, scene).unwrap();
+}
+
 /// The handshake runs in a long turn of a leader that is cut off, so its replies find no lease.
 #[test]
 fn deposed_leader_sends_no_push_before_the_reply_to_hello() {
