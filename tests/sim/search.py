@@ -1,38 +1,43 @@
 #!/usr/bin/env python3
 """Continues the count of swarm seeds that have passed in a row, which `search.json` records.
 
-A count belongs to one state of the server's sources, and a change of those begins a new one. A seed
-that has failed is the first of the next run, so the count goes on after a mend of its checker.
+A count belongs to one state of the server's sources, and a change of those begins a new one. The
+search goes on after a failure. The next run repeats the failed seeds first, so the count includes
+them after a mend of their checker.
 """
 
 import argparse
 import hashlib
+import itertools
 import json
 import os
-import re
 import secrets
 import subprocess
 import sys
 import time
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 RECORD = Path(__file__).resolve().with_name("search.json")
 ROOT = RECORD.parents[2]
 SERVER_SOURCES = ["engine", "replication", "server", "Cargo.lock"]
-BATCH_SEEDS = 20
+# These many seeds are queued, so that all processes stay busy while the oldest seed takes long.
+QUEUED_SEEDS = 100
 
 
 @dataclass
 class Attempt:
-    """The seeds from `first_seed` on have passed, and the next one has failed if `has_failed`."""
+    """`tried` seeds from `first_seed` on have run, and all except the `failed` ones have passed."""
 
     server: str
     first_seed: int
-    passed: int = 0
-    has_failed: bool = False
+    tried: int = 0
+    failed: list[int] = field(default_factory=list)
+
+    def passed_in_a_row(self) -> int:
+        return min(self.failed) - self.first_seed if self.failed else self.tried
 
 
 def git(*words: str) -> str:
@@ -46,43 +51,34 @@ def server_digest() -> str:
     return hashlib.sha256("\n".join(files).encode()).hexdigest()[:16]
 
 
-def run_batch(first_seed: int) -> tuple[int, str | None]:
-    """Returns how many seeds have passed, and the report of the next one if that has failed."""
-    command = [ROOT / "target/search/simulate", "--swarm", "--seeds", str(BATCH_SEEDS), "--seed"]
-    result = subprocess.run([*command, str(first_seed)], capture_output=True, check=False)
-    if result.returncode == 0:
-        return BATCH_SEEDS, None
-    report = (result.stdout + result.stderr).decode(errors="replace")
-    failed = re.search(r"^repeat: .* --seed (\d+)", report, re.MULTILINE)
-    if not failed:
-        sys.exit(f"{report}the batch from seed {first_seed} has ended with {result.returncode}")
-    return int(failed[1]) - first_seed, report
+def passes(seed: int) -> bool:
+    command = [ROOT / "target/search/simulate", "--swarm", "--seed", str(seed)]
+    result = subprocess.run(command, capture_output=True, check=False)
+    if result.returncode != 0:
+        report = (result.stdout + result.stderr).decode(errors="replace")
+        print(f"{report}seed {seed} has ended with {result.returncode}", flush=True)
+    return result.returncode == 0
 
 
 def search(attempts: list[Attempt], processes: int, deadline_s: float) -> None:
-    """Counts the batches in the order of their seeds, and saves the record after each."""
+    """Counts the seeds in their order, and saves the record after each."""
     attempt = attempts[-1]
-    next_seed = attempt.first_seed + attempt.passed
+    attempt.failed = [seed for seed in attempt.failed if not passes(seed)]
+    seeds = itertools.count(attempt.first_seed + attempt.tried)
     with ThreadPoolExecutor(processes) as pool:
-        batches = deque([pool.submit(run_batch, next_seed)])
-        while batches:
-            # Further batches keep all processes busy while the oldest one has a long seed.
-            while len(batches) < 2 * processes and time.monotonic() < deadline_s:
-                next_seed += BATCH_SEEDS
-                batches.append(pool.submit(run_batch, next_seed))
-            passed, report = batches.popleft().result()
-            attempt.passed += passed
-            attempt.has_failed = report is not None
+        queue = deque(pool.submit(passes, next(seeds)) for _ in range(QUEUED_SEEDS))
+        while time.monotonic() < deadline_s:
+            if not queue.popleft().result():
+                attempt.failed.append(attempt.first_seed + attempt.tried)
+            attempt.tried += 1
             RECORD.write_text(json.dumps([asdict(it) for it in attempts], indent=2) + "\n")
-            if report:
-                print(report, flush=True)
-                pool.shutdown(cancel_futures=True)
-                return
+            queue.append(pool.submit(passes, next(seeds)))
+        pool.shutdown(cancel_futures=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--minutes", type=float, default=60, help="no batch starts after this time")
+    parser.add_argument("--minutes", type=float, default=60, help="the search ends after this time")
     parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)))
     options = parser.parse_args()
     server = server_digest()
@@ -92,8 +88,10 @@ def main() -> None:
     if not attempts or attempts[-1].server != server:
         attempts.append(Attempt(server, first_seed=secrets.randbits(50)))
     search(attempts, options.processes, time.monotonic() + 60 * options.minutes)
-    print(f"{attempts[-1].passed} seeds have passed in a row on the server {server}")
-    sys.exit(attempts[-1].has_failed)
+    attempt = attempts[-1]
+    print(f"{attempt.passed_in_a_row()} seeds have passed in a row on the server {server}")
+    print(f"{len(attempt.failed)} of {attempt.tried} seeds have failed")
+    sys.exit(bool(attempt.failed))
 
 
 if __name__ == "__main__":

@@ -115,9 +115,11 @@ impl World {
         // Unless shards are ordered, a failover may keep a write and lose the entry of an earlier
         // command on another shard.
         let is_unordered = self.plan.features.choice(Feature::OrderedWrites) == Some(false);
+        // A full log takes no outcome of the write that it refuses.
+        let may_lack_reply = is_unordered || self.may_have_lacked_space();
         let causes = [
             (IN_DOUBT, !self.has_only_hand_overs()),
-            (OVERTAKEN, is_unordered && !self.has_only_hand_overs()),
+            (OVERTAKEN, may_lack_reply && !self.has_only_hand_overs()),
             ("OOM ", self.plan.features.has(Feature::Eviction)),
             ("MISCONF ", self.may_have_lacked_space()),
             ("BUSY ", self.may_be_busy()),
