@@ -331,9 +331,13 @@ impl SharedClient {
         let mut refusals = Vec::new();
         while let Some((reply, len)) = parse(&self.received)? {
             let is_push = self.received.drain(..len).next() == Some(b'>');
-            let library = self.library.as_mut();
-            if let Some(due @ 1..) = library.and_then(|it| it.handshake_replies.as_mut()) {
-                *due -= 1;
+            let (is_subscriber, library) = (self.is_subscriber(), self.library.as_mut());
+            if let Some(Library { handshake, handshake_replies: Some(due @ 1..), .. }) = library {
+                if is_push && *due == handshake.len() {
+                    return Err(format!("{reply:?} precedes the reply to HELLO"));
+                }
+                // A push confirms SUBSCRIBE, whereas an invalidation answers no command.
+                *due -= usize::from(!is_push || is_subscriber);
                 if let Reply::Error(text) = reply {
                     refusals.push(Refusal { text, sent_ns: now.now_ns });
                 }
