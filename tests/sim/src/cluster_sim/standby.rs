@@ -412,9 +412,13 @@ impl Pair {
             Some(split) if index == split.point.index => split.point.parents[0].0,
             _ => index,
         };
+        let digests = match core.shard_count() < self.primary.plan.shards.into() {
+            true => &self.primary.digests_before_split,
+            false => &self.primary.digests,
+        };
         if let Some((progress, (_, data))) = follows.zip(core.memory(0))
             && core.shard_count() <= primary_shards
-            && let Some(expected) = self.primary.digests.get(&(0, source_index(progress.index)))
+            && let Some(expected) = digests.get(&(0, source_index(progress.index)))
             && *expected != super::archives::digest_of(data)
         {
             return Err(format!("the standby differs from the primary at {progress:?}"));
