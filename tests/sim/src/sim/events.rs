@@ -33,8 +33,8 @@ pub(crate) fn check_trimming(added: u64, len: usize, len_max: usize) -> Result<(
 }
 
 /// Checks the streams that a restart would find, and marks the feature as active if there is one.
-pub(crate) fn look_for_stream(config: &Config, disk: &Disk) -> Result<(), String> {
-    let shards = recover_disk(config, &mut disk.durable(), Hasher64::new([1; 4]))?.shards;
+pub(crate) fn look_for_stream(config: &Config, mut disk: Disk) -> Result<(), String> {
+    let shards = recover_disk(config, &mut disk, Hasher64::new([1; 4]))?.shards;
     for shard in shards.held() {
         let key = key_of(shard.id().into(), shards.count()).into_bytes();
         if let Some(ValueRef::Stream(stream)) = shard.live_value(0, shards.hash(&key), &key, 0) {

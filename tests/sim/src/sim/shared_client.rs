@@ -221,6 +221,11 @@ impl SharedClient {
         self.in_flight.iter().any(|it| it.form == PUBLISH || it.form.starts_with("EVAL "))
     }
 
+    /// Under the lowest thresholds, such a transaction runs as a long job.
+    pub(crate) fn has_transaction_of_two_commands(&self) -> bool {
+        self.in_flight.iter().any(|it| it.form.split(';').count() > 3)
+    }
+
     /// When the oldest request in flight was sent.
     pub(crate) fn waits_since_ns(&self) -> Option<u64> {
         self.in_flight.front().map(|request| request.sent_ns)

@@ -149,7 +149,7 @@ fn run_plan(plan: Plan) -> Result<Outcome, String> {
     world.outcome.journal_pieces = world.node.disk.journal.piece_count();
     world.finish()?;
     if plan.features.has(Feature::EventStreams) {
-        super::events::look_for_stream(&world.config, &world.node.disk)?;
+        super::events::look_for_stream(&world.config, world.disk_without_flips())?;
     }
     world.outcome.virtual_ns = world.now_ns;
     (world.outcome.watches_kept, world.outcome.watches_broken) = world.checker.watched;
@@ -491,6 +491,17 @@ impl World {
             }
             _ => Ok(node),
         }
+    }
+
+    /// The disk after a power cut, which may lose the summary that has hidden a flipped bit.
+    fn disk_without_flips(&self) -> Disk {
+        let mut disk = self.node.disk.durable();
+        for bit in &self.unread_flips {
+            if disk.log(bit.core).contains_key(&bit.segment) {
+                disk.flip(*bit);
+            }
+        }
+        disk
     }
 
     /// Checks that a start without a core's newest segment is refused, then restores the segment.
