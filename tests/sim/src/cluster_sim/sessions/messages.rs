@@ -32,6 +32,8 @@ type MessageId = (u64, u64);
 pub(in crate::cluster_sim) struct Publisher {
     last_number: u64,
     sent_ns: u64,
+    /// The pipeline has a transaction, which runs as a long job under the lowest thresholds.
+    has_transaction: bool,
     /// For each awaited reply, the message that it acknowledges, if any.
     awaited: VecDeque<Option<u64>>,
     received: Vec<u8>,
@@ -80,7 +82,7 @@ impl World {
             may_write: true,
             may_publish: true,
             has_unlogged: false,
-            is_irregular: false,
+            is_irregular: self.plan.has_large_commands && it.has_transaction,
         };
         !it.awaited.is_empty() && self.is_in_doubt(client, commands)
     }
@@ -102,7 +104,7 @@ impl World {
             true => (PUBLICATIONS.len() as u64, 1 + self.rng.below(PIPELINE_MESSAGES_MAX)),
             false => (1, 1),
         };
-        publisher.sent_ns = self.now_ns;
+        (publisher.sent_ns, publisher.has_transaction) = (self.now_ns, false);
         let mut bytes = Vec::new();
         for _ in 0..count {
             publisher.last_number += 1;
@@ -110,6 +112,7 @@ impl World {
             for line in PUBLICATIONS[self.rng.below(ways) as usize].replace('#', &id).split("; ") {
                 bytes.extend(encode_line(line));
                 publisher.awaited.push_back(None);
+                publisher.has_transaction |= line == "EXEC";
             }
             publisher.awaited.pop_back();
             publisher.awaited.push_back(Some(publisher.last_number));
