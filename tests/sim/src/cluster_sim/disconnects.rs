@@ -30,6 +30,8 @@ pub(super) struct Changes {
     is_serving: Vec<bool>,
     /// By core.
     is_spread: Vec<bool>,
+    /// By core: the count of its changes of leader.
+    epochs: Vec<u64>,
     /// By core: the clients that it has disconnected for a command outside the log.
     unlogged_counts: Vec<u64>,
     /// By core: its first frozen client, and since when by the machine's clock.
@@ -81,6 +83,9 @@ impl World {
         let (host, now_ns) = (&mut self.machines[machine], self.now_ns);
         let super::machine::State::Up(node) = &host.state else { return Ok(()) };
         let (view, changes) = (node.core(core).see(), &mut host.changes);
+        // A rare path makes a single leader give up its lead, and it can resume in the same turn.
+        let is_new_epoch = update(&mut changes.epochs, core, view.read_order().1);
+        let may_have_resumed = is_new_epoch && self.plan.buggify && !view.has_spread_leaders();
         for shard in 0..view.shard_count() as u16 {
             let Some(replica) = view.replica(shard) else { continue };
             let is_serving = replica.role == RaftRole::Leader
@@ -88,6 +93,9 @@ impl World {
             match (update(&mut changes.is_serving, shard, is_serving), is_serving) {
                 (true, true) => changes.won_lead_ns = now_ns,
                 (true, false) => changes.lost_lead_ns = now_ns,
+                (false, true) if may_have_resumed => {
+                    (changes.lost_lead_ns, changes.won_lead_ns) = (now_ns, now_ns);
+                }
                 (false, _) => {}
             }
         }
@@ -230,6 +238,10 @@ impl World {
     pub(super) fn leader_changes(&self, machine: usize) -> u64 {
         let Some(node) = self.machines[machine].node() else { return u64::MAX };
         (0..node.cores()).map(|core| node.core(core).see().read_order().1).sum()
+    }
+
+    pub(super) fn is_any_node_stopping(&self) -> bool {
+        self.machines.iter().any(|it| it.told_to_stop)
     }
 
     pub(super) fn sees_spread_leaders(&self, machine: usize) -> bool {

@@ -277,6 +277,8 @@ fn parse_value(reply: &Reply) -> Result<Option<u64>, String> {
 
 /// In the error for a command whose reply is lost, before a write that has survived.
 pub(crate) const OVERTAKEN: &str = "lost before it replied";
+/// For a forwarded script that outlasts the shutdown of a leader without a successor.
+pub(super) const LEADER_STOPS: &str = "ERR Script undone: the leader stops";
 
 /// The refusal reason for an aborted EXEC.
 pub(crate) const WATCHED: &str = "a watched key has changed";
@@ -327,6 +329,7 @@ pub fn refusal(replies: &[Reply], features: Selection) -> Result<Option<&str>, S
         "CROSSSLOT ",
         "ERR Script attempted to access ",
         "TRYAGAIN ",
+        LEADER_STOPS,
         "BUSY ",
         "MASTERDOWN ",
         // A new node, until it knows whether its cluster has a password.

@@ -7,7 +7,7 @@ use server_core::failover::lead::IN_DOUBT;
 
 use super::client::Client;
 use super::disconnects::Unanswered;
-use super::operation::{OVERTAKEN, STANDBY_LOADING, refusal};
+use super::operation::{LEADER_STOPS, OVERTAKEN, STANDBY_LOADING, refusal};
 use super::plan::Plan;
 use super::sessions::Role;
 use super::talk::redirect_target;
@@ -123,6 +123,7 @@ impl World {
             ("OOM ", self.plan.features.has(Feature::Eviction)),
             ("MISCONF ", self.may_have_lacked_space()),
             ("BUSY ", self.may_be_busy()),
+            (LEADER_STOPS, self.is_any_node_stopping()),
             ("MOVED ", self.plan.redirects),
             (STANDBY_LOADING, self.is_standby()),
             ("CROSSSLOT ", false),

@@ -9,7 +9,8 @@ use server_core::failover::lead::IN_DOUBT;
 use super::client::PendingOperation;
 use super::history::{Completion, Observed, Record};
 use super::operation::{
-    LISTS, OVERTAKEN, Operation, STANDBY_LOADING, UNALIGNED, WATCHED, has_refused_script, refusal,
+    LEADER_STOPS, LISTS, OVERTAKEN, Operation, STANDBY_LOADING, UNALIGNED, WATCHED,
+    has_refused_script, refusal,
 };
 use super::wires::{End, Parcel};
 use super::world::{Event, World};
@@ -507,6 +508,7 @@ impl World {
                 return Err(format!("{operation:?} without READONLY was answered {text}"));
             }
             let is_unexplained = text.starts_with("BUSY ") && !self.may_be_busy()
+                || text == LEADER_STOPS && !self.is_any_node_stopping()
                 || pending.replies.iter().any(has_refused_script)
                     && !self.records_with_scripts.contains(&number);
             if is_unexplained {
