@@ -132,9 +132,14 @@ impl Standby {
         let times = positions.clone().map(|it| (it.epoch >= since).then_some(it.time_ms));
         stats.time_ms = times.min().flatten().filter(|time_ms| *time_ms > 0);
         stats.is_loading = positions.clone().any(|it| it.is_loading());
-        let is_demoted = role.standby().is_some_and(|it| it.handover.is_some());
-        stats.awaits_new_primary =
-            is_demoted && positions.clone().any(|it| it.epoch < since || it.stage == Stage::Seek);
+        let handover = role.standby().and_then(|it| it.handover);
+        let is_seeking = positions.clone().any(|it| it.epoch < since || it.stage == Stage::Seek);
+        // Only a leader reads the source. A first change of the data also proves the promotion.
+        let verdict = self.last_step.as_ref().and_then(|step| step.follower.is_source_promoted);
+        let is_unproved = !merged.leader_shards.is_empty()
+            && verdict != Some(true)
+            && positions.clone().all(|it| it.token == handover);
+        stats.awaits_new_primary = handover.is_some() && (is_seeking || is_unproved);
         let status = &mut stats.status;
         let has_same_shards =
             status.shards.iter().map(|it| it.0).eq(merged.leader_shards.iter().map(|it| it.shard));

@@ -297,27 +297,20 @@ fn standby_of_a_standby_is_not_ready_until_that_is_promoted() {
     site.run(&other, "ready", true);
 }
 
-/// Leaves a switch as a command that is killed does. `check` runs before the standby has learned of
-/// the demotion.
-fn demote(standby: &Server, primary: &Server, check: impl FnOnce()) {
+/// Leaves a switch as a command that is killed does.
+fn demote(standby: &Server, primary: &Server) {
     let status = |server| serde_json::from_str::<Status>(&ask(server, "STANDBY STATUS")).unwrap();
-    let order = |server, role| {
-        ask(server, &format!("STANDBY SET {}", serde_json::to_string(&role).unwrap()))
-    };
     let began = Instant::now();
-    let demotion = loop {
+    while status(primary).role.standby().is_none() {
         assert!(began.elapsed().as_secs() < 60);
-        match planned(&status(standby), &status(primary)).unwrap() {
-            Step::AtStandby(role) => _ = order(standby, role),
-            Step::AtPrimary(role) => break role,
-            _ => {}
-        }
-    };
-    standby.signal(libc::SIGSTOP);
-    order(primary, demotion);
+        let (server, role) = match planned(&status(standby), &status(primary)).unwrap() {
+            Step::AtStandby(role) => (standby, role),
+            Step::AtPrimary(role) => (primary, role),
+            _ => continue,
+        };
+        ask(server, &format!("STANDBY SET {}", serde_json::to_string(&role).unwrap()));
+    }
     wait(primary, "SET k 1", "READONLY");
-    check();
-    standby.signal(libc::SIGCONT);
 }
 
 #[test]
@@ -325,7 +318,7 @@ fn switch_is_not_undone_once_the_old_primary_has_other_data() {
     for accepts_loss in [false, true] {
         let (site, primary, standby) = pair();
         let _other = archived(&site, "north", "--archive @n --shards 3");
-        demote(&standby, &primary, || {});
+        demote(&standby, &primary);
         wait(&standby, "STANDBY STATUS", "\"token\":{");
         site.run(&primary, "follow @n --yes", true);
         let undo = format!("follow --primary {}", primary.address());
@@ -351,13 +344,11 @@ fn interrupted_switch_is_undone_at_both() {
     let (site, primary, standby) = pair();
     let other = site.start("north", "--standby-of @a").unwrap();
     await_equal(&other, &primary);
-    let expect_unfinished = |side| {
+    demote(&standby, &primary);
+    for side in [&primary, &standby] {
         wait(side, "INFO standby", "standby_switch_unfinished:1");
         assert!(site.run(side, "status", false).contains("UNFINISHED"));
-    };
-    // The old primary reports this only until the standby's archive has the demotion.
-    demote(&standby, &primary, || expect_unfinished(&primary));
-    expect_unfinished(&standby);
+    }
     let stranger = Server::start(&site.path("stranger"), &["--cores", "1"]).unwrap();
     for (at, named) in [(&standby, &stranger), (&primary, &standby), (&standby, &standby)] {
         let said = site.run(at, &format!("follow --primary {}", named.address()), false);

@@ -43,6 +43,9 @@ const NOT_PROMOTED: &str = "the source is a standby. Promote it, or give its pri
 const SPLIT_ALIKE: &str = "Give the standby as many shards, then run quoring-ctl follow with the \
     same archive";
 const NO_BASE: &str = "waiting for a base backup; ARCHIVE BASE at the primary starts one";
+const BASE_NOT_DUE: &str = "waiting for the newest base backup to become as old as standby-delay";
+const DELAY_TOO_LONG: &str = "the source deletes writes before they are due, because \
+    standby-delay reaches beyond its archive-window. Shorten the delay, or lengthen the window";
 
 pub struct Input {
     pub role: Standby,
@@ -90,6 +93,8 @@ pub struct Follower {
     pub step_bytes: Option<usize>,
     /// The local time, if [`Input::until_ms`] follows from a delay.
     pub now_ms: Option<i64>,
+    /// At the old primary of a planned switch: whether the source was last seen as a primary.
+    pub is_source_promoted: Option<bool>,
     sightings: Sightings,
     /// The role in which the next batches were found to have a newer format.
     blocked_role: Option<Standby>,
@@ -244,9 +249,14 @@ impl Follower {
             None => {
                 let next_ms = reader.next_cut_ms();
                 self.reader = Some(reader);
-                self.record_future_cuts(store, input, next_ms)?;
+                if let Some(now_ms) = self.sighting_time(input, next_ms)
+                    && let Some(newest) = fetch_source(store, input)?.0.last_cut
+                {
+                    self.sightings.record(now_ms, newest.point.number);
+                }
             }
         }
+        self.look_for_promotion(store, lanes, input);
         let is_superseded =
             self.seal.is_some_and(|it| it.by != input.local_history || !input.role.is_promoting());
         match output.is_caught_up {
@@ -264,20 +274,24 @@ impl Follower {
         }
     }
 
-    /// `next_ms` is the time of a cut that waits for its delay.
-    fn record_future_cuts(
-        &mut self,
-        store: &dyn ObjectStore,
-        input: &Input,
-        next_ms: Option<i64>,
-    ) -> Result<()> {
-        if let Some(now_ms) = self.now_ms.filter(|now_ms| next_ms > Some(*now_ms))
-            && self.sightings.wants_another(now_ms, input.until_ms)
-            && let Some(newest) = fetch_source(store, input)?.0.last_cut
-        {
-            self.sightings.record(now_ms, newest.point.number);
+    /// The local time, if the newest cut is to be recorded. The cut at `next_ms` waits for its delay.
+    fn sighting_time(&self, input: &Input, next_ms: Option<i64>) -> Option<i64> {
+        self.now_ms.filter(|now_ms| {
+            next_ms > Some(*now_ms) && self.sightings.wants_another(*now_ms, input.until_ms)
+        })
+    }
+
+    /// The other side of a switch logs the token before its promotion, so the token proves nothing.
+    fn look_for_promotion(&mut self, store: &dyn ObjectStore, lanes: &[Lane], input: &Input) {
+        let Some(token) = input.role.handover else { return };
+        let has_news = lanes.iter().any(|lane| !lane.batches.is_empty());
+        if lanes.iter().any(|lane| lane.progress.token != Some(token)) {
+            self.is_source_promoted = Some(true);
+        } else if self.is_source_promoted.is_none_or(|is_promoted| !is_promoted && has_news) {
+            // The reader reports a store that fails, and the next step then asks again.
+            let role = fetch_source(store, input).and_then(|it| source_role(store, &it.0, false));
+            self.is_source_promoted = role.ok().map(|role| role == SourceRole::Primary);
         }
-        Ok(())
     }
 
     fn check_seal(&mut self, store: &dyn ObjectStore, lanes: &[Lane], input: &Input) -> Result<()> {
@@ -312,7 +326,9 @@ impl Follower {
         let newest = catalogue.last_cut.as_ref().map_or(0, |cut| cut.point.number);
         // At a gap no reader meets the cuts, and a base among them must still become due.
         let newest_ms = catalogue.last_cut.as_ref().map(|cut| cut.point.time_ms);
-        self.record_future_cuts(store, input, newest_ms)?;
+        if let Some(now_ms) = self.sighting_time(input, newest_ms) {
+            self.sightings.record(now_ms, newest);
+        }
         let is_any_loading = lanes.iter().any(|lane| lane.progress.is_loading());
         let is_unadopted =
             role.epoch > role.since && lanes.iter().all(|lane| lane.progress.epoch != role.epoch);
@@ -377,14 +393,24 @@ impl Follower {
                 _ => {
                     output.is_caught_up = is_in_gap && !is_any_loading;
                     // The next step reads again, since a missing object may come back.
-                    let gap = self.gap.take();
-                    return Err(gap.map_or(NO_BASE.into(), |(_, gap)| with_remedy(gap)));
+                    let (gap, remedy) = (self.gap.take(), self.remedy(&catalogue, input));
+                    return Err(gap.map_or(remedy.into(), |(_, gap)| with_remedy(gap, remedy)));
                 }
             }
             return Ok(());
         }
         self.read_or_split(&catalogue, lanes, input, output);
         Ok(())
+    }
+
+    /// What helps a shard for which the source has no base.
+    fn remedy(&self, catalogue: &Catalogue, input: &Input) -> &'static str {
+        let delay_ms = self.now_ms.map(|now_ms| now_ms.abs_diff(input.until_ms));
+        match delay_ms.zip(catalogue.bases.last()) {
+            Some((delay_ms, _)) if delay_ms >= catalogue.window_ms => DELAY_TOO_LONG,
+            Some((_, base)) if !self.allows(base.from, input) => BASE_NOT_DUE,
+            _ => NO_BASE,
+        }
     }
 
     /// The position of the gap, if a shard at `cursor` has yet to pass it.
@@ -581,10 +607,10 @@ fn cursor_order(cursor: Cursor) -> (u64, u64) {
     (cursor.cut, cursor.cut_object)
 }
 
-fn with_remedy(gap: Error) -> Error {
+fn with_remedy(gap: Error, remedy: &str) -> Error {
     match gap.kind() {
         ErrorKind::Split => gap.prefixed("at the source ").suffixed(format!(". {SPLIT_ALIKE}")),
-        _ => gap.suffixed(format!(": {NO_BASE}")),
+        _ => gap.suffixed(format!(": {remedy}")),
     }
 }
 

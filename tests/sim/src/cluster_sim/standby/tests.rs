@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use archive::catalogue::log_name;
 use archive::reader::Cursor;
 use archive::standby::follower::{Follower, Input, ShardState};
-use archive::standby::progress::Progress;
+use archive::standby::progress::{Progress, Stage};
 use archive::standby::role::{Role, Standby};
 use faults::{Fault, plant};
 use replication::version::Version;
@@ -90,25 +90,55 @@ fn delayed_pair(base_every_ms: u64) -> Pair {
     pair
 }
 
-#[test]
-fn base_from_the_future_bridges_a_gap_after_the_delay() {
-    let mut pair = delayed_pair(300);
-    pair.primary.machines.iter_mut().for_each(|it| it.set_wall_clock(86_400_000));
+/// Damages the objects of the primary's next writes. Returns the last cut among them.
+fn make_gap(pair: &mut Pair) -> Option<u64> {
     let fetch = |pair: &Pair| Catalogue::fetch(&pair.primary.hosts.store().inner).unwrap().unwrap();
-    let first_lost = fetch(&pair).object + 1;
-    // The standby stands still meanwhile, so it reads no cut from the future before the gap.
+    let first_lost = fetch(pair).object + 1;
+    // The standby stands still meanwhile, so it reads none of these cuts.
     for _ in 0..20 {
         pair.primary.left = 6;
         pair.primary.wake_clients();
         pair.now_ns += 10 * TICK_NS;
         pair.primary.run_to(pair.now_ns).unwrap();
     }
-    let Catalogue { object, last_cut, .. } = fetch(&pair);
+    let Catalogue { object, last_cut, .. } = fetch(pair);
     let damaged = (first_lost..object).map(|number| (log_name(number), vec![0; 99]));
     pair.primary.hosts.store().inner.objects().extend(damaged);
     (0..3).for_each(|machine| pair.standby.stop(machine, false, 1));
+    last_cut.map(|it| it.point.number)
+}
+
+fn await_error(pair: &mut Pair, text: &str) {
+    let error = |pair: &Pair| status(&pair.standby).and_then(|it| it.1.error);
+    let has_appeared = (0..6 * DELAY_MS / 50).any(|_| {
+        pass_ms(pair, 50);
+        error(pair).is_some_and(|it| it.contains(text))
+    });
+    assert!(has_appeared, "{text}: {:?}", error(pair));
+}
+
+#[test]
+fn base_from_the_future_bridges_a_gap_after_the_delay() {
+    let mut pair = delayed_pair(300);
+    pair.primary.machines.iter_mut().for_each(|it| it.set_wall_clock(86_400_000));
+    let last_lost = make_gap(&mut pair);
+    await_error(&mut pair, "as old as standby-delay");
     pass_ms(&mut pair, 6 * DELAY_MS);
-    assert!(applied_cut(&pair) > last_cut.map(|it| it.point.number), "{:?}", status(&pair.standby));
+    assert!(applied_cut(&pair) > last_lost, "{:?}", status(&pair.standby));
+}
+
+#[test]
+fn delay_beyond_the_window_is_named_as_the_cause() {
+    let mut pair = delayed_pair(300);
+    for machine in 0..3 {
+        // Simulated clocks differ by minutes, and a standby whose clock is ahead delays nothing.
+        pair.primary.machines[machine].set_wall_clock(86_400_000);
+        pair.primary.machines[machine].config.archive.policy.window_ms = DELAY_MS / 4;
+        pair.primary.stop(machine, false, 1);
+    }
+    pass_ms(&mut pair, DELAY_MS);
+    make_gap(&mut pair);
+    await_error(&mut pair, "beyond its archive-window");
 }
 
 #[test]
@@ -155,6 +185,30 @@ fn prepare_switch(pair: &mut Pair) -> Result<Role, String> {
         step => Ok(step),
     })?;
     demotion.into_inner().ok_or("no demotion".into())
+}
+
+#[test]
+fn old_primary_reports_a_switch_until_the_promotion() {
+    let is_reported = |world: &World| {
+        let (leader, _) = status(world).unwrap();
+        world.inspect(leader, 0).unwrap().standby_stats().awaits_new_primary
+    };
+    let expect = |pair: &mut Pair, is_unfinished: bool| {
+        pass_ms(pair, 3_000);
+        assert_eq!(is_reported(&pair.primary), is_unfinished);
+        (0..3).for_each(|machine| pair.primary.stop(machine, false, 1));
+        pass_ms(pair, 6_000);
+        assert_eq!(is_reported(&pair.primary), is_unfinished, "after a restart");
+    };
+    let mut pair = pair_without_faults(u64::MAX).unwrap();
+    let demotion = prepare_switch(&mut pair).unwrap();
+    let (leader, _) = status(&pair.primary).unwrap();
+    pair.primary.add_to_all(leader, || QueuedInput::Role(demotion.clone()));
+    expect(&mut pair, true);
+    let positions = status(&pair.primary).unwrap().1.shards;
+    assert!(positions.iter().all(|(_, it)| it.stage == Stage::Follow), "{positions:?}");
+    pair.drive_to_completion(&promotion::planned).unwrap();
+    expect(&mut pair, false);
 }
 
 /// The standby's archive is damaged at the point from which the old primary is to follow it.
