@@ -158,7 +158,7 @@ pub const fn takes_rare_path(_point: Point) -> bool {
 }
 
 #[cfg(any(test, feature = "planted-faults"))]
-pub use run::{begin, end, takes_rare_path};
+pub use run::{begin, end, firings, takes_rare_path};
 
 #[cfg(any(test, feature = "planted-faults"))]
 mod run {
@@ -192,6 +192,11 @@ mod run {
         let run = RUN.take();
         let taken = run.map_or([0; COUNT], |run| run.taken);
         Point::ALL.iter().copied().zip(taken).collect()
+    }
+
+    /// How often the point has fired so far.
+    pub fn firings(point: Point) -> u64 {
+        RUN.with_borrow(|run| run.as_ref().map_or(0, |run| run.taken[point as usize]))
     }
 
     /// Whether to take the rare path now.

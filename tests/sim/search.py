@@ -25,6 +25,8 @@ ROOT = RECORD.parents[2]
 SERVER_SOURCES = ["engine", "replication", "server", "Cargo.lock"]
 # These many seeds are queued, so that all processes stay busy while the oldest seed takes long.
 QUEUED_SEEDS = 100
+# A seed that takes longer has hung, and counts as failed.
+SEED_SECONDS_MAX = 900
 
 
 @dataclass
@@ -52,8 +54,10 @@ def server_digest() -> str:
 
 
 def passes(seed: int) -> bool:
-    command = [ROOT / "target/search/simulate", "--swarm", "--seed", str(seed)]
-    result = subprocess.run(command, capture_output=True, check=False)
+    command = [str(ROOT / "target/search/simulate"), "--swarm", "--seed", str(seed)]
+    result = subprocess.run(
+        ["timeout", "--verbose", str(SEED_SECONDS_MAX), *command], capture_output=True, check=False
+    )
     if result.returncode != 0:
         report = (result.stdout + result.stderr).decode(errors="replace")
         print(f"{report}seed {seed} has ended with {result.returncode}", flush=True)

@@ -30,8 +30,11 @@ pub(super) struct Changes {
     is_serving: Vec<bool>,
     /// By core.
     is_spread: Vec<bool>,
-    /// By core: the count of its changes of leader.
+    /// The proposals that a rare path has refused.
+    pub refusals: u64,
+    /// By core: the count of its changes of leader, and the refusals before the last change.
     epochs: Vec<u64>,
+    earlier_refusals: Vec<u64>,
     /// By core: the clients that it has disconnected for a command outside the log.
     unlogged_counts: Vec<u64>,
     /// By core: its first frozen client, and since when by the machine's clock.
@@ -83,9 +86,10 @@ impl World {
         let (host, now_ns) = (&mut self.machines[machine], self.now_ns);
         let super::machine::State::Up(node) = &host.state else { return Ok(()) };
         let (view, changes) = (node.core(core).see(), &mut host.changes);
-        // A rare path makes a single leader give up its lead, and it can resume in the same turn.
-        let is_new_epoch = update(&mut changes.epochs, core, view.read_order().1);
-        let may_have_resumed = is_new_epoch && self.plan.buggify && !view.has_spread_leaders();
+        // A refused proposal makes a single leader give up its lead, and it can resume in one turn.
+        let may_have_resumed = update(&mut changes.epochs, core, view.read_order().1)
+            && update(&mut changes.earlier_refusals, core, changes.refusals)
+            && !view.has_spread_leaders();
         for shard in 0..view.shard_count() as u16 {
             let Some(replica) = view.replica(shard) else { continue };
             let is_serving = replica.role == RaftRole::Leader
@@ -103,7 +107,9 @@ impl World {
             changes.switched_ns = now_ns;
         }
         let [_, unlogged_count, ..] = view.doubt_disconnects();
-        if update(&mut changes.unlogged_counts, core, unlogged_count) {
+        if update(&mut changes.unlogged_counts, core, unlogged_count)
+            && changes.is_serving.contains(&true)
+        {
             self.unlogged_disconnect_ns = now_ns;
         }
         let Some(conn) = view.frozen_clients().next() else {

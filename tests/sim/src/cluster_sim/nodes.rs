@@ -3,6 +3,7 @@
 
 use base::machine::io::ConnId;
 use engine::rng::Rng;
+use replication::buggify::{Point, firings};
 use replication::group::Role;
 
 use super::disconnects::Changes;
@@ -177,6 +178,7 @@ impl World {
         let before = node.core(core).see().handover();
         let limit_before = node.core(core).see().config().maxmemory_bytes;
         let (revision_before, lacked_lease) = node.core(core).see().users_revision();
+        let refusals_before = firings(Point::ProposalRefused);
         let effects = node.turn(core, began_ns);
         let has_late_users =
             lacked_lease && node.core(core).see().users_revision().0 > revision_before;
@@ -186,6 +188,7 @@ impl World {
             self.outcome.hand_overs += after.done - before.done;
         }
         let stopped = node.has_stopped();
+        host.changes.refusals += firings(Point::ProposalRefused) - refusals_before;
         let spins = matches!(effects[..], [Effect::Wake(at_ns)] if at_ns <= began_ns);
         host.spins = if spins { host.spins + 1 } else { 0 };
         if host.spins > SPINS_MAX {
