@@ -274,7 +274,7 @@ impl Follower {
         }
     }
 
-    /// The local time, if the newest cut is to be recorded. The cut at `next_ms` waits for its delay.
+    /// The local time, if the newest cut is to be recorded. The cut at `next_ms` is not due yet.
     fn sighting_time(&self, input: &Input, next_ms: Option<i64>) -> Option<i64> {
         self.now_ms.filter(|now_ms| {
             next_ms > Some(*now_ms) && self.sightings.wants_another(*now_ms, input.until_ms)
