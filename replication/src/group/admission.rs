@@ -11,15 +11,13 @@ use raft::eraftpb::{Message, MessageType};
 use super::{Group, GroupError, NodeId, Role};
 use crate::ids::Index;
 
-/// This replica has lost entries that it had acknowledged.
+/// A replica has lost entries that it had acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogLoss {
-    /// The index that it had acknowledged.
-    pub confirmed: Index,
-    /// Its last index now.
-    pub has: Index,
-    /// The leader that received the acknowledgement.
-    pub leader: NodeId,
+pub enum LogLoss {
+    /// This one had confirmed an index to `leader`, and `has` a lower one now.
+    Own { confirmed: Index, has: Index, leader: NodeId },
+    /// Such a replica has elected `leader`, which lacks the entry that is `committed` here.
+    Leaders { committed: Index, leader: NodeId },
 }
 
 impl Group {
@@ -56,7 +54,12 @@ impl Group {
         self.record_leader_commit(message);
         let error = match message.get_msg_type() {
             MessageType::MsgHeartbeat => return Ok(self.admit_heartbeat(message)),
-            MessageType::MsgAppend => self.append_error(message),
+            MessageType::MsgAppend if self.contradicts_committed(message) => {
+                let committed = Index(self.raft.raft.raft_log.committed);
+                self.loss = Some(LogLoss::Leaders { committed, leader: NodeId(message.from) });
+                return Ok(false);
+            }
+            MessageType::MsgAppend => append_error(message),
             MessageType::MsgAppendResponse if self.rejects_acked_entries(message) => {
                 return Ok(false);
             }
@@ -114,7 +117,7 @@ impl Group {
         }
         let (acked, last_index) = (Index(acked), Index(last));
         self.loss =
-            Some(LogLoss { confirmed: acked, has: last_index, leader: NodeId(message.from) });
+            Some(LogLoss::Own { confirmed: acked, has: last_index, leader: NodeId(message.from) });
         false
     }
 
@@ -128,22 +131,16 @@ impl Group {
         is_current_leader && message.reject && message.reject_hint < acked && message.index >= acked
     }
 
-    fn append_error(&self, message: &Message) -> Option<String> {
+    /// Whether a leader's log lacks an entry that is committed here. Terms never decrease along a
+    /// log, so one lookup is enough.
+    fn contradicts_committed(&self, message: &Message) -> bool {
         let log = &self.raft.raft.raft_log;
-        let is_consecutive = |(offset, entry): (usize, &raft::eraftpb::Entry)| {
-            message.index.checked_add(offset as u64 + 1) == Some(entry.index)
-        };
-        if !message.entries.iter().enumerate().all(is_consecutive) {
-            return Some(format!("its entries do not follow entry {}", message.index));
-        }
-        let (index, local_term) = (message.index, log.term(message.index).unwrap_or(0));
-        (index == log.committed && local_term != message.log_term).then(|| {
-            format!(
-                "entry {index} is committed here in term {local_term}, and leader {} has it in \
-                 term {}: one of the two has a stale data directory",
-                message.from, message.log_term
-            )
-        })
+        let Some(offset) = log.committed.checked_sub(message.index) else { return false };
+        let local_term = log.term(log.committed).unwrap_or(0);
+        let known = message.entries.iter().take(offset as usize).next_back();
+        let (index, term) =
+            known.map_or((message.index, message.log_term), |it| (it.index, it.term));
+        term > local_term || term < local_term && index == log.committed
     }
 
     fn append_response_error(&self, message: &Message) -> Option<String> {
@@ -156,6 +153,14 @@ impl Group {
             )
         })
     }
+}
+
+fn append_error(message: &Message) -> Option<String> {
+    let is_consecutive = |(offset, entry): (usize, &raft::eraftpb::Entry)| {
+        message.index.checked_add(offset as u64 + 1) == Some(entry.index)
+    };
+    (!message.entries.iter().enumerate().all(is_consecutive))
+        .then(|| format!("its entries do not follow entry {}", message.index))
 }
 
 /// The crate panics on an invalid membership.

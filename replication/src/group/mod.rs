@@ -19,7 +19,7 @@
 //!   terms. `outgoing`: filtering of messages; `codec`: their encoding.
 //! - `commit_propagation`: propagation of the commit index. `split`: groups of new shards.
 //! - [`work`]: a group's inputs and outputs; `ready` makes the latter. `view`: read-only state.
-//! - `round_trip`: the distance to a majority.
+//! - `round_trip`: the distance to a majority. `survey`: the first vote after a start.
 
 mod admission;
 mod changes;
@@ -40,6 +40,7 @@ mod round_trip;
 mod split;
 mod standalone;
 mod storage;
+mod survey;
 pub mod terms;
 #[cfg(test)]
 mod tests;
@@ -105,6 +106,7 @@ pub struct Group {
     installing: Option<(u64, u64)>,
     /// This node's promise not to vote for a while, on which the leader's lease rests.
     promise: Promise,
+    survey: Option<Box<survey::Survey>>,
     rng: SplitMix64,
     election_timeout: usize,
     /// Ticks since this leader asked all others to confirm that it leads.
@@ -186,6 +188,7 @@ impl Group {
             early_heartbeat_acks: 0,
             installing: None,
             promise: Promise::at_startup(config.election_ticks, is_sole_voter),
+            survey: None,
             rng: SplitMix64(seed),
             election_timeout: 0,
             heartbeat_elapsed: 0,
@@ -298,7 +301,10 @@ impl Group {
         message: Message,
         has_checkpoint: impl FnOnce(Index) -> bool,
     ) -> Result<(), GroupError> {
-        let is_read_index = message.get_msg_type() == MessageType::MsgReadIndex;
+        if message.get_msg_type() == survey::SURVEY_MESSAGE {
+            self.on_survey_message(&message);
+            return Ok(());
+        }
         let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         if is_snapshot {
             let index = Index(message.get_snapshot().get_metadata().index);
@@ -306,7 +312,7 @@ impl Group {
                 return Ok(());
             }
         }
-        if self.installing.is_some() || self.promise.forbids(&message) || is_read_index {
+        if self.installing.is_some() || self.promise.forbids(&message) {
             return Ok(());
         }
         if !self.admit(&message)? {
@@ -314,8 +320,12 @@ impl Group {
         }
         let (is_from_leader, from) = (promise::is_leader_message(&message), message.from);
         let lease = promise::requested_lease(&message);
+        let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
         if message.get_msg_type() == MessageType::MsgRequestPreVote {
             self.on_pre_vote_request(&message);
+        }
+        if self.survey.is_some() && self.survey_forbids(&message) {
+            return Ok(());
         }
         self.record_readers(&message);
         self.round_trip.on_message(&message);
@@ -335,6 +345,8 @@ impl Group {
         if is_from_leader && self.raft.raft.leader_id == from {
             self.promise.renew(lease);
             self.grace_ticks_used = 0;
+            // Only a heartbeat lets this replica notice a loss.
+            self.survey.take_if(|_| is_heartbeat);
         }
         self.sync_after_step();
         match result {
@@ -373,6 +385,7 @@ impl Group {
         if current != self.last_term_and_role {
             self.last_term_and_role = current;
             self.lease.reset();
+            self.survey.take_if(|_| current.1 == Role::Leader);
             self.randomize_election_timeout();
         }
         // Override the crate's own random timeout, for determinism.

@@ -32,6 +32,9 @@ impl Group {
             return;
         }
         self.promise.tick();
+        if self.survey.is_some() {
+            self.tick_survey();
+        }
         self.measure_campaign();
         self.resign_if_too_distant(now_ns);
         if self.must_sync_before_campaign() {
@@ -109,11 +112,11 @@ impl Group {
     }
 
     /// A patient follower leaves the election to another node. It stops waiting once that node
-    /// turns out to lack entries, and so cannot get its vote.
+    /// turns out to lack entries, and so cannot get its vote. So does one that has just started.
     pub(super) fn on_pre_vote_request(&mut self, request: &Message) {
         let raft = &self.raft.raft;
-        let is_patient = self.config.patience_ticks > 0 && !self.is_reluctant;
-        if is_patient
+        if (self.config.patience_ticks > 0 || self.survey.is_some())
+            && !self.is_reluctant
             && self.role() == Role::Follower
             && !raft.raft_log.is_up_to_date(request.index, request.log_term)
         {

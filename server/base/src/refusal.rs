@@ -12,6 +12,10 @@ pub enum RefusalKind {
     NotLeader,
     /// The node is no longer a member.
     Removed,
+    /// The node is a member, but may not take part.
+    Excluded,
+    /// The cause of such an exclusion: the node has the only copy of acknowledged writes.
+    Diverged,
     /// The node has started, but belongs to no cluster yet.
     AwaitsCluster,
     /// In the reply to NODES.
@@ -49,6 +53,8 @@ impl RefusalKind {
             Self::Busy => ("ask again", "ask again in a moment"),
             Self::NotLeader => ("ask that one", "ask that one"),
             Self::Removed => ("was removed from", "this node was removed from the cluster"),
+            Self::Excluded => (" excluded", " excluded"),
+            Self::Diverged => ("the other nodes have lost", "the other nodes have lost"),
             Self::AwaitsCluster => ("waits for its cluster", "waits for its cluster"),
             Self::NoLeader => ("no leader:", "no leader:"),
             Self::NoClusterSettings => (
@@ -148,6 +154,8 @@ mod tests {
             Busy,
             NotLeader,
             Removed,
+            Excluded,
+            Diverged,
             AwaitsCluster,
             NoLeader,
             NoClusterSettings,

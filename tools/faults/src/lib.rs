@@ -275,6 +275,8 @@ listed_enum! {
         TwinsTaken,
         /// A node does not notice that it has lost acknowledged entries.
         LossUnnoticed,
+        /// A replica that has just started votes without asking where the others' logs end.
+        VotesWithoutSurvey,
         /// A follower serves reads locally without READONLY.
         FollowerAnswers,
         /// A new leader assumes that every part at a decided index took effect.

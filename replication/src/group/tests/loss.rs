@@ -31,7 +31,8 @@ fn put_back(seed: u64) -> Result<Option<LogLoss>, String> {
 fn a_node_with_an_older_disk_notices_and_nobody_ends() {
     for seed in 0..40 {
         let loss = put_back(seed).unwrap();
-        assert!(loss.is_some_and(|loss| loss.has < loss.confirmed), "seed {seed}: {loss:?}");
+        let is_own = matches!(loss, Some(LogLoss::Own { has, confirmed, .. }) if has < confirmed);
+        assert!(is_own, "seed {seed}: {loss:?}");
     }
     let found = (0..40).any(|seed| {
         plant(Some(Fault::LossUnnoticed));
@@ -40,6 +41,40 @@ fn a_node_with_an_older_disk_notices_and_nobody_ends() {
         ended.is_some_and(|text| text.contains("out of range"))
     });
     assert!(found, "the rule does not matter");
+}
+
+/// One follower misses entries, and the other loses them. Returns the world and the old leader,
+/// which has lost its majority meanwhile.
+fn lose_at_quorum(seed: u64) -> Result<(World, u64), String> {
+    let mut world = World::working(seed)?;
+    let leader = *world.leaders.values().last().unwrap();
+    let [forgetful, lagging] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    let old = world.nodes[&forgetful].disk.clone();
+    world.crash(lagging);
+    let until = world.acknowledged + 30;
+    while world.acknowledged < until {
+        world.step()?;
+    }
+    world.crash(forgetful);
+    // The leader steps down, and its delayed messages are dropped.
+    world.run_for(5 * CONFIG.election_ticks as u64 * TICK_NS)?;
+    world.nodes.get_mut(&forgetful).unwrap().disk = Disk { under_way: VecDeque::new(), ..old };
+    [forgetful, lagging].into_iter().for_each(|id| world.start(id));
+    Ok((world, leader))
+}
+
+#[test]
+fn a_node_with_an_older_disk_elects_only_the_newest_log() {
+    let run = |seed| {
+        let (mut world, leader) = lose_at_quorum(seed)?;
+        let terms = world.leaders.len();
+        world.run_for(5 * CONFIG.election_ticks as u64 * TICK_NS)?;
+        assert!(world.leaders.len() > terms && world.leaders.values().last() == Some(&leader));
+        Ok(())
+    };
+    (0..40).for_each(|seed| assert_eq!(failure(|| run(seed)), None, "seed {seed}"));
+    let fails = |seed| Fault::VotesWithoutSurvey.plant_in(|| failure(|| run(seed)).is_some());
+    assert!((0..40).any(fails), "the rule does not matter");
 }
 
 #[test]

@@ -169,7 +169,11 @@ impl World {
         let node = self.nodes.get_mut(&id).unwrap();
         node.starts += 1;
         node.applied = node.disk.base.clone();
-        let group = Group::new(NodeId(id), CONFIG, node.disk.start(), seed).unwrap();
+        let mut group = Group::new(NodeId(id), CONFIG, node.disk.start(), seed).unwrap();
+        // A survey would hide the entries that a planted fault loses.
+        if !faults::is_any_planted() {
+            group.begin_survey();
+        }
         node.group = Some(group);
         node.ticks_owed = 0;
         let start = node.starts;

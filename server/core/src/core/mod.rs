@@ -129,6 +129,11 @@ impl Core {
         &mut self.replication.links
     }
 
+    /// Lets the simulator vote without a survey, which would hide some losses of entries.
+    pub fn trust_disk(&mut self) {
+        self.replication.replicas.end_surveys();
+    }
+
     pub fn new(mut start: CoreStart) -> Core {
         let (cores, shard_count) = (start.config.cores, start.shard_count);
         let (release, standby) = (build_release_points(&start), Standby::new(&start.config));
@@ -285,6 +290,7 @@ fn build_replicas(start: &mut CoreStart) -> Replicas {
     // Recovery has validated these inputs.
     Replicas::new(node, counts, groups, start.config.group_tick_ns(), start.seed)
         .expect("the recovered Raft state is valid")
+        .with_surveys()
 }
 
 /// Treats all recovered entries as released: final, so replies may show them.

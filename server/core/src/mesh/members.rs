@@ -60,6 +60,8 @@ pub enum ExclusionReason {
     LeftBehind,
     /// The others know the node by another directory.
     Wiped,
+    /// It has committed entries that the leader lacks, and may be their only copy.
+    Diverged,
 }
 
 impl ExclusionReason {
@@ -79,6 +81,10 @@ impl ExclusionReason {
             ExclusionReason::Wiped => {
                 "READONLY The other nodes know this one by another data directory; it is \
                  excluded from the cluster"
+            }
+            ExclusionReason::Diverged => {
+                "READONLY This node has acknowledged writes that the other nodes have lost; it \
+                 is excluded from the cluster to keep them. Do not wipe it, and see its log"
             }
         }
     }

@@ -131,6 +131,16 @@ impl Replicas {
         })
     }
 
+    pub(crate) fn end_surveys(&mut self) {
+        self.by_shard.iter_mut().flatten().for_each(|replica| replica.group.end_survey());
+    }
+
+    /// For replicas that were read from the disk, which may have lost entries.
+    pub(crate) fn with_surveys(mut self) -> Replicas {
+        self.by_shard.iter_mut().flatten().for_each(|replica| replica.group.begin_survey());
+        self
+    }
+
     /// Whether the shards have replicas on other nodes.
     #[inline]
     pub fn is_grouped(&self) -> bool {

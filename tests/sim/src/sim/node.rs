@@ -313,6 +313,11 @@ impl Node {
             defrag: (Defrag::new(|_, _| true), 0),
         };
         let mut cores: Vec<_> = starts.into_iter().map(Core::new).collect();
+        // A survey would hide some losses of entries. Scripted scenes rely on their timing.
+        let has_features = features.choice(Feature::Journal).is_some();
+        if !has_features || seed.is_multiple_of(2) || faults::is_any_planted() {
+            cores.iter_mut().for_each(Core::trust_disk);
+        }
         if disk.journal.is_of_earlier_release() {
             cores.iter_mut().for_each(Core::assume_readers);
         }

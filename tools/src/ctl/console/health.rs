@@ -1,6 +1,7 @@
 //! Presents a snapshot: availability, the loss that the cluster tolerates, and the findings of
 //! `ctl::health` with a command for each. A passing fault gets no irreversible command.
 
+use base::refusal::RefusalKind;
 use serde::Serialize;
 
 use super::nodes::Nodes;
@@ -90,8 +91,16 @@ impl Health {
         }
         let has_leaders = leaderless == 0 && !snapshot.shards.is_empty();
         for node in &snapshot.nodes {
-            health.check_member(node, has_leaders, &source, &at(&node.address));
-            if let Some(info) = &nodes.peers[&node.id].info {
+            let info = nodes.peers[&node.id].info.as_ref();
+            match info.and_then(|it| it.text("quoring_waits_for").ok()) {
+                Some(why) if RefusalKind::Excluded.is_in(why) => {
+                    let title = format!("Node {} is excluded", node.id);
+                    let level = if RefusalKind::Diverged.is_in(why) { Bad } else { Warn };
+                    health.add(level, &title, why, "status", &at(&node.address));
+                }
+                _ => health.check_member(node, has_leaders, &source, &at(&node.address)),
+            }
+            if let Some(info) = info {
                 health.check_server(node.id, info, has_leaders, &at(&node.address));
             }
         }

@@ -309,8 +309,8 @@ impl Membership {
         let nodes: Vec<String> = full.map(|(node, _)| format!("node {}", node.0)).collect();
         CommandError::from_text(format!(
             "MISCONF The log cannot grow because the disk is full at {}. Writes are refused until \
-             a majority has space again; reads and deletions go on. A lack of open files at those \
-             nodes has the same effect.",
+             a majority has space again; reads and deletions go on. A lack of open files or a \
+             removed data directory at those nodes has the same effect.",
             nodes.join(" and ")
         ))
     }

@@ -255,7 +255,7 @@ impl Replication {
     }
 
     fn sync_links_with_peers(&mut self) {
-        if self.membership.exclusion == Some(ExclusionReason::Twin) {
+        if let Some(ExclusionReason::Twin | ExclusionReason::Diverged) = self.membership.exclusion {
             return;
         }
         let peers: Vec<_> = self.membership.other_nodes().collect();
@@ -399,8 +399,7 @@ impl Membership {
         }
     }
 
-    /// Handles an outdated data directory: it lacks entries that this node acknowledged to a
-    /// leader.
+    /// Handles a data directory that lacks acknowledged entries: this node's, or its leader's.
     pub(crate) fn on_log_loss(
         &mut self,
         links: &mut Links,
@@ -411,20 +410,38 @@ impl Membership {
         if self.exclusion.is_some() {
             return;
         }
-        let LogLoss { confirmed, has: last_index, leader } = loss;
-        tracing::error!(
-            core = context.id,
-            node = context.node.node,
-            shard = shard.0,
-            confirmed = confirmed.0,
-            has = last_index.0,
-            "this node's data directory is stale: it lacks writes acknowledged to leader {}. \
-             Stop it, remove the node (quoring-ctl remove-node {}), and start it with an empty \
-             directory and --join",
-            leader.0,
-            context.node.node
-        );
-        self.exclude_self(links, context, ExclusionReason::Outdated);
+        let (core, node, shard) = (context.id, context.node.node, shard.0);
+        let reason = match loss {
+            LogLoss::Own { confirmed, has, leader } => {
+                tracing::error!(
+                    core,
+                    node,
+                    shard,
+                    confirmed = confirmed.0,
+                    has = has.0,
+                    "this node's data directory is stale: it lacks writes acknowledged to leader \
+                     {}. Stop it, remove the node (quoring-ctl remove-node {node}), and start it \
+                     with an empty directory and --join",
+                    leader.0
+                );
+                ExclusionReason::Outdated
+            }
+            LogLoss::Leaders { committed, leader } => {
+                tracing::error!(
+                    core,
+                    node,
+                    shard,
+                    committed = committed.0,
+                    "leader {} lacks acknowledged writes that this node has, because another \
+                     node's disk has lost them. This node is excluded, to keep them. Stop \
+                     it, do not wipe it, and see \"A node has writes that the others have lost\" \
+                     in the runbooks",
+                    leader.0
+                );
+                ExclusionReason::Diverged
+            }
+        };
+        self.exclude_self(links, context, reason);
     }
 
     /// Withdraws this node from the cluster. For an outdated directory, that persists on restart.
@@ -442,13 +459,13 @@ impl Membership {
     }
 
     /// An outdated node reconnects, so that peers learn the reason. A duplicate process does not,
-    /// since it would displace the original when that restarts.
+    /// since it would displace the original when that restarts. Nor does a diverged node.
     pub(crate) fn on_exclusion(&mut self, links: &mut Links, reason: ExclusionReason) {
         self.exclusion = Some(reason);
         self.is_removed = true;
         match reason {
             ExclusionReason::Outdated => links.break_all(),
-            ExclusionReason::Twin => links.forget_all(),
+            ExclusionReason::Twin | ExclusionReason::Diverged => links.forget_all(),
             ExclusionReason::LeftBehind | ExclusionReason::Wiped => {}
         }
     }
