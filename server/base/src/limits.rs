@@ -280,6 +280,9 @@ pub const DAMAGED_LOG_RETENTION_NS: u64 = 30_000_000_000;
 /// How long a stop waits for a step of the replacement of damaged files, other than a checkpoint.
 pub const REWRITE_AT_STOP_NS_MAX: u64 = 5_000_000_000;
 
+/// How long a stop begins to read further log segments. Container runtimes allow a stop 10 s.
+pub const REREAD_AT_STOP_NS_MAX: u64 = 2_000_000_000;
+
 /// Housekeeping periods that a log write may stall before this node gives up leadership: a few
 /// seconds, longer than a merely busy disk takes.
 pub const DISK_LOOKS_MAX: u32 = 30;

@@ -383,6 +383,18 @@ impl FileReader {
     }
 }
 
+impl replication::log::SegmentSource for FileReader {
+    type Error = String;
+
+    fn segments(&mut self) -> Result<Vec<(u64, u64)>, String> {
+        Err("a single file has no list of segments".into())
+    }
+
+    fn read(&mut self, _segment: u64, offset: u64, out: &mut [u8]) -> Result<(), String> {
+        self.read_at(offset, out).map_err(|error| error.to_string())
+    }
+}
+
 /// Creates a segment atomically and durably before the cores run: `header`, then written zeros up
 /// to `size_bytes`.
 pub fn create_segment(

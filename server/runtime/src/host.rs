@@ -6,12 +6,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::directory::replace::replace_file;
-use base::limits::CORES_MAX;
+use base::limits::{CORES_MAX, REREAD_AT_STOP_NS_MAX};
 use base::machine::audit::AuditQueue;
-use base::machine::file_watch::{FileStamp, FileWatch};
+use base::machine::file_watch::{FileStamp, FileWatch, NeededFile};
 use base::machine::host::{Heap, Host, MemoryPressure, RestartObstacle, ShouldMove};
 use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
@@ -180,6 +180,20 @@ impl Host for Machine {
             })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
+        }
+    }
+
+    fn reread_log(&self, core: u16) {
+        let Some(watch) = &self.file_watch else { return };
+        let (core, began) = (usize::from(core), Instant::now());
+        let has_time = |_: &NeededFile| began.elapsed().as_nanos() < REREAD_AT_STOP_NS_MAX.into();
+        for file in watch.needed_of(core).into_iter().rev().take_while(has_time) {
+            if let NeededFile::Segment(segment) = &file
+                && let Ok(mut reader) = disk::FileReader::open(&segment.path)
+                && let Some(fault) = segment.find_fault(&mut reader)
+            {
+                watch.cores[core].files().damaged.push((file, fault));
+            }
         }
     }
 

@@ -14,7 +14,6 @@ use base::machine::file_watch::{FileWatch, NeededFile, RetiredLog};
 use replication::checkpoint::CheckpointSource;
 use replication::cipher::Keyring;
 use replication::log::SegmentSource;
-use replication::log::walk::find_damage;
 use runtime::disk::{FileReader, list_segments};
 use runtime::newest::{forget_log, note_reach};
 
@@ -127,19 +126,11 @@ fn scrub(watch: &FileWatch, reader: &Reader) {
     loop {
         sleep((pass_time * REST_FACTOR).clamp(REST_MIN, REST_MAX));
         let began = Instant::now();
-        for core in &watch.cores {
-            let needed = core.files().needed.clone();
-            for file in needed {
+        for (number, core) in watch.cores.iter().enumerate() {
+            for file in watch.needed_of(number) {
                 if let Some(fault) = reader.find_fault(&file) {
                     core.files().damaged.push((file, fault));
                 }
-            }
-        }
-        let retired = watch.retired().clone();
-        for (segment, _) in retired.into_iter().flat_map(|log| log.segments) {
-            let file = NeededFile::Segment(segment);
-            if let Some(fault) = reader.find_fault(&file) {
-                watch.cores[0].files().damaged.push((file, fault));
             }
         }
         pass_time = began.elapsed();
@@ -168,12 +159,7 @@ impl Reader {
                 let path = order.directory.join(DIRECTORY).join(order.file_name());
                 order.verify(SlowFile::open(&path)?).err().map(|error| error.to_string())
             }
-            NeededFile::Segment(it) => {
-                match find_damage(&mut SlowFile::open(&it.path)?, &it.identity, it.number, it.end) {
-                    Ok(offset) => offset.map(|offset| format!("it is corrupt at offset {offset}")),
-                    Err(error) => Some(error.to_string()),
-                }
-            }
+            NeededFile::Segment(it) => it.find_fault(&mut SlowFile::open(&it.path)?),
         }
     }
 }
@@ -208,7 +194,7 @@ impl SegmentSource for SlowFile {
     type Error = String;
 
     fn segments(&mut self) -> Result<Vec<(u64, u64)>, String> {
-        Err("a single file has no list of segments".into())
+        self.0.segments()
     }
 
     fn read(&mut self, _segment: u64, offset: u64, out: &mut [u8]) -> Result<(), String> {

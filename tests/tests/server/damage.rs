@@ -96,13 +96,14 @@ fn start_after_a_crash_refuses_a_log_that_has_lost_acknowledged_writes() {
     }
 }
 
-const DAMAGES: [fn(&Path); 6] = [
+const DAMAGES: [fn(&Path); 7] = [
     |data| files(&data.join("checkpoints"), ".ckpt").iter().for_each(|it| flip_bit(it, 4100)),
     |data| fs::remove_dir_all(data.join("checkpoints")).unwrap(),
     |data| files(&data.join("core-0"), ".log").iter().for_each(|it| _ = fs::remove_file(it)),
     |data| files(&data.join("core-0"), ".log").iter().for_each(|it| fs::write(it, "").unwrap()),
     |data| fs::remove_file(data.join("node.toml")).unwrap(),
     |data| fs::remove_dir_all(data.join("core-0")).unwrap(),
+    |data| files(&data.join("core-0"), ".log").iter().for_each(|it| flip_bit(it, 4100)),
 ];
 
 #[test]
@@ -155,7 +156,8 @@ fn with_retired_logs(site: &Site, flags: &str) -> Server {
 
 #[test]
 fn stop_replaces_a_damaged_log_of_a_retired_core() {
-    let damages: [fn(&Path); 3] = [
+    let damages: [fn(&Path); 4] = [
+        |folder| flip_bit(&files(folder, ".log")[0], 4100),
         |folder| fs::remove_dir_all(folder).unwrap(),
         |folder| fs::remove_file(&files(folder, ".log")[0]).unwrap(),
         |folder| fs::write(&files(folder, ".log")[0], "").unwrap(),

@@ -118,6 +118,8 @@ impl Host for FakeHost {
         self.file_watch.clone()
     }
 
+    fn reread_log(&self, _core: u16) {}
+
     fn note_stop_asked(&self) {}
 
     fn stop_to_rejoin(&self) {}

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use replication::ids::{Index, Lsn, ShardId};
-use replication::log::LogIdentity;
+use replication::log::walk::find_damage;
+use replication::log::{LogIdentity, SegmentSource};
 
 /// A file whose contents can be checked.
 #[derive(Clone, Debug)]
@@ -25,6 +26,16 @@ pub struct NeededSegment {
     pub number: u64,
     /// The writes before this offset have completed.
     pub end: u64,
+}
+
+impl NeededSegment {
+    /// Reads the segment, and describes its damage.
+    pub fn find_fault(&self, source: &mut impl SegmentSource) -> Option<String> {
+        match find_damage(source, &self.identity, self.number, self.end) {
+            Ok(offset) => offset.map(|offset| format!("it is corrupt at offset {offset}")),
+            Err(error) => Some(error.to_string()),
+        }
+    }
 }
 
 /// A file's metadata. Any write to the file, or its replacement, changes the stamp.
@@ -107,6 +118,14 @@ impl FileWatch {
 
     pub fn retired(&self) -> MutexGuard<'_, Vec<RetiredLog>> {
         self.retired.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The files that a restart needs of a core. The first core has those of retired cores too.
+    pub fn needed_of(&self, core: usize) -> Vec<NeededFile> {
+        let retired = if core == 0 { self.retired().clone() } else { Vec::new() };
+        let segments = retired.into_iter().flat_map(|log| log.segments);
+        let own = self.cores[core].files().needed.clone();
+        segments.map(|(segment, _)| NeededFile::Segment(segment)).chain(own).collect()
     }
 
     pub fn has_damage(&self) -> bool {

@@ -140,6 +140,10 @@ pub trait Host: Send {
     /// `None` if nothing but the cores can touch the data directory, or if there is none.
     fn file_watch(&self) -> Option<Arc<FileWatch>>;
 
+    /// Reads a core's log again, newest segments first, and reports its damage to the watch. Only
+    /// a stop may call this, since it blocks for up to [`crate::limits::REREAD_AT_STOP_NS_MAX`].
+    fn reread_log(&self, core: u16);
+
     /// The device that all cores' logs share. With `None`, each core writes at will.
     fn log_device(&self) -> Option<Arc<Device>>;
 

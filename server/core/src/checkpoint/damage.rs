@@ -78,6 +78,12 @@ impl Checkpoints {
         if self.damage.stop_progress_ns.is_none() {
             self.damage.check_soon();
             self.check_files(context, store, is_receiving);
+            // The memory of a standalone server is the only other copy of what its log holds.
+            if context.config.cluster.is_none() {
+                context.host.reread_log(context.id);
+                self.damage.check_soon();
+                self.check_files(context, store, is_receiving);
+            }
         }
         let progress_ns = self.damage.stop_progress_ns.get_or_insert(now_ns);
         if !self.damage.is_rewriting || self.active.is_some() && !self.stats.last_failed {

@@ -9,7 +9,6 @@ use base::machine::file_watch::NeededFile;
 use engine::keyspace::digest::try_digest_of_shard;
 use engine::rng::Rng;
 use engine::tier::Mode;
-use replication::log::walk::find_damage;
 use storage::checkpoints::CheckpointDirectory;
 
 use super::machine::State;
@@ -119,10 +118,7 @@ fn find_fault(disk: &mut Disk, config: &base::config::Config, file: &NeededFile)
         NeededFile::Segment(it) => {
             let log =
                 Some(disk.log(it.identity.core)).filter(|log| log.contains_key(&it.number))?;
-            match find_damage(&mut LogSource(log), &it.identity, it.number, it.end) {
-                Ok(offset) => offset.map(|offset| format!("it is corrupt at offset {offset}")),
-                Err(error) => Some(error.to_string()),
-            }
+            it.find_fault(&mut LogSource(log))
         }
     }
 }
