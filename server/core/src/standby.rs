@@ -139,8 +139,8 @@ impl Standby {
         let is_unproved = !merged.leader_shards.is_empty()
             && verdict != Some(true)
             && positions.clone().all(|it| it.token == handover);
-        stats.awaits_new_primary = handover.is_some() && (is_seeking || is_unproved);
         let status = &mut stats.status;
+        status.awaits_new_primary = handover.is_some() && (is_seeking || is_unproved);
         let has_same_shards =
             status.shards.iter().map(|it| it.0).eq(merged.leader_shards.iter().map(|it| it.shard));
         status.is_caught_up &= has_same_shards && status.role == role;

@@ -9,6 +9,7 @@ use base::config::cluster::id_of_token;
 use harness::cluster::{TOKEN, run_when_led};
 use harness::files::copy;
 use harness::ports::Port;
+use harness::site::Site;
 use harness::{Cluster, Server, Value};
 use storage::offline::{adopt_moved, detach};
 
@@ -61,6 +62,20 @@ impl Scene {
         std::fs::rename(own, &aside).unwrap();
         std::fs::rename(with, own).unwrap();
         std::fs::rename(&aside, with).unwrap();
+    }
+
+    /// Kills all nodes. Only the leader keeps the last write: one follower has missed it, and the
+    /// disk of the other goes back to a snapshot. Returns the followers.
+    fn lose_write_at_follower(&mut self) -> [usize; 2] {
+        let [forgetful, lagging] = [1, 2].map(|it| (self.leader + it) % 3);
+        let copy = self.copy_of(forgetful);
+        self.cluster.kill(lagging).unwrap();
+        // The leader logs that a write is committed together with later ones.
+        (0..3).for_each(|_| self.write(2));
+        [forgetful, self.leader].into_iter().for_each(|it| self.cluster.kill(it).unwrap());
+        self.exchange(forgetful, &copy);
+        adopt_moved(self.cluster.directory(forgetful)).unwrap();
+        [forgetful, lagging]
     }
 
     /// What a node's directory records about its peers.
@@ -212,6 +227,47 @@ fn a_node_that_lacks_what_it_had_confirmed_takes_no_part_and_does_not_abort() {
     scene.await_line(place, "peer connect");
     scene.cluster.stop(place).unwrap();
     scene.check(50);
+}
+
+#[test]
+fn a_node_that_has_lost_a_write_does_not_outvote_the_one_that_has_it() {
+    let mut scene = Scene::new();
+    let followers = scene.lose_write_at_follower();
+    for place in [scene.leader].into_iter().chain(followers) {
+        scene.cluster.start_node(place).unwrap();
+    }
+    scene.check(2);
+}
+
+#[test]
+fn a_node_with_writes_that_the_others_have_lost_leaves_and_keeps_them() {
+    let mut scene = Scene::new();
+    let followers = scene.lose_write_at_follower();
+    followers.into_iter().for_each(|place| scene.cluster.start_node(place).unwrap());
+    scene.cluster.await_reply(followers[0], "GET a", "1").unwrap();
+    scene.cluster.start_node(scene.leader).unwrap();
+    scene.await_line(scene.leader, "lacks acknowledged writes that this node has");
+    let said = Site::new().unwrap().run(scene.server(followers[0]), "status", false);
+    assert!(said.contains("that the other nodes have lost"), "{said}");
+    scene.cluster.stop(scene.leader).unwrap();
+    let copy = scene.folder.path().join("saved");
+    self::copy(scene.cluster.directory(scene.leader), &copy).unwrap();
+    detach(&copy).unwrap();
+    let alone = Server::start(&copy, &[]).unwrap();
+    assert_eq!(run_when_led(&mut alone.client().unwrap(), "GET a").unwrap(), Value::bulk("2"));
+}
+
+#[test]
+fn a_node_without_its_directory_does_not_count_towards_a_majority() {
+    let (scene, site) = (Scene::new(), Site::new().unwrap());
+    let [emptied, healthy] = [1, 2].map(|it| (scene.leader + it) % 3);
+    std::fs::rename(scene.cluster.directory(emptied), scene.folder.path().join("gone")).unwrap();
+    scene.cluster.await_reply(emptied, "INFO", "writes_refused:log_removed").unwrap();
+    let leader = scene.server(scene.leader);
+    let said = site.run(leader, &format!("can-stop {}", healthy + 1), false);
+    assert!(said.contains("cannot write its log"), "{said}");
+    let said = site.run(leader, "status", false);
+    assert!(said.contains("the loss of one more node stops it"), "{said}");
 }
 
 #[test]

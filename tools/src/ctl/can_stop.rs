@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::client::{Link, Server, command, refusal_of};
-use super::health::{Problem, node_findings};
+use super::health::{Problem, cannot_log, node_findings};
 use super::members::Addresses;
 use super::nodes::{field, find_node, list};
 use super::status::Info;
@@ -73,15 +73,17 @@ pub(super) fn obstacle(
         replies => replies?,
     };
     // The leader notices a frozen node only after seconds. A refusal is a sign of life too.
-    let is_silent = |line: &str| {
+    let is_silent = |error| refusal_of(error).is_none();
+    let observed = nodes.lines().map(|line| {
+        // A node without a known client address cannot be asked.
+        let has_address = field(line, "clients").is_some_and(|it| it != "unknown");
         let member = field(line, "node").and_then(|it| members.get(&it.parse::<u64>().ok()?));
-        member.is_some_and(|it| it.as_ref().is_err_and(|error| refusal_of(error).is_none()))
-    };
-    // A node without a known client address cannot be asked.
-    let has_address = |line: &str| field(line, "clients").is_some_and(|it| it != "unknown");
-    let observed = nodes.lines().map(|line| match has_address(line) && is_silent(line) {
-        true => line.replace(" link=up ", " link=unanswered ") + "\n",
-        false => format!("{line}\n"),
+        let link = match member {
+            Some(Err(error)) if has_address && is_silent(error) => " link=unanswered ",
+            Some(Ok((_, info))) if cannot_log(info) => " link=cannot-log ",
+            _ => " link=up ",
+        };
+        line.replace(" link=up ", link) + "\n"
     });
     let blocker = find_blocker(&observed.collect::<String>(), &shards, node);
     Ok(blocker
@@ -158,6 +160,7 @@ pub(super) fn unhealthy_reason(line: Option<&str>) -> Option<&'static str> {
         _ if field("link") == Some("unanswered") => {
             Some("is down, or is not reachable from here (see --node-at)")
         }
+        _ if field("link") == Some("cannot-log") => Some("cannot write its log"),
         _ if field("link") != Some("up") => Some("is down"),
         _ if field("duty") == Some("leaving") => Some("is being removed"),
         Some("yes") => None,

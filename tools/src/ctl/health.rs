@@ -82,6 +82,13 @@ impl Problem {
     }
 }
 
+/// Whether the node cannot store entries, and so counts towards no majority for a write.
+pub(crate) fn cannot_log(info: &Info) -> bool {
+    // A healthy leader also refuses writes with `disk_full` if its followers have no space.
+    matches!(info.text("quoring_unfit_to_lead"), Ok("disk_full"))
+        || matches!(info.text("writes_refused"), Ok("log_removed" | "disk_hangs"))
+}
+
 /// All findings of one node.
 pub(crate) fn findings(info: &Info) -> Vec<Finding> {
     node_findings(info).into_iter().chain(database_findings(info)).collect()

@@ -160,7 +160,7 @@ fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
     let follows = |_: &Status, old: &Status| match &old.error {
         Some(error) if checked.keys_differ => Err(error.clone()),
         Some(error) => Ok(Step::Wait(format!("the old primary to follow: {error}"))),
-        None if old.is_caught_up => Ok(Step::Done),
+        None if old.is_caught_up && !old.awaits_new_primary => Ok(Step::Done),
         None => Ok(Step::Wait("the old primary to follow".into())),
     };
     let remedy = match checked.keys_differ {

@@ -31,6 +31,9 @@ pub struct Status {
     /// Under this role, a step has found no further cut for them.
     pub is_caught_up: bool,
     pub error: Option<String>,
+    /// A planned switch has demoted this database, and it has not seen the other one take over.
+    #[serde(default)]
+    pub awaits_new_primary: bool,
     pub source_seal: Option<Seal>,
     /// The database's own archive, and its newest log object while it is restorable.
     pub archive: Source,
@@ -86,6 +89,7 @@ impl Status {
             self.shards.sort_by_key(|(shard, _)| *shard);
             self.shards.dedup();
             self.is_caught_up &= other.is_caught_up;
+            self.awaits_new_primary |= other.awaits_new_primary;
             self.error = self.error.or(other.error);
         }
         self

@@ -14,8 +14,6 @@ pub struct StandbyStats {
     /// Shards loaded from a base backup.
     pub shard_loads: u64,
     pub mismatches: u64,
-    /// A planned switch has demoted this database, and it has not seen the other one take over.
-    pub awaits_new_primary: bool,
     /// The source is a replicated copy, whose seal the primary would not see.
     pub is_source_replica: bool,
 }
@@ -47,7 +45,9 @@ impl StandbyStats {
             status.delay_ms / 1000,
             u8::from(lag_ms.is_none_or(|ms| ms > status.delay_ms + LAG_MS_MAX)),
             single_line(status.error.as_deref().unwrap_or_default()),
-            u8::from(self.awaits_new_primary || standby.is_promoting() && standby.switch.is_some()),
+            u8::from(
+                status.awaits_new_primary || standby.is_promoting() && standby.switch.is_some()
+            ),
             u8::from(self.is_source_replica),
         )
     }

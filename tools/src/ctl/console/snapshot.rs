@@ -52,6 +52,7 @@ pub(crate) struct NodeView {
     pub is_up: bool,
     /// It does not count towards a majority yet, by the rule of `can-stop`.
     pub is_behind: bool,
+    pub cannot_log: bool,
     pub duty: String,
     /// Why the console cannot query it.
     pub error: String,
@@ -187,6 +188,7 @@ impl NodeView {
             is_up: nodes.source.is_some() && text("link").is_none_or(|link| link == "up"),
             is_behind: nodes.leaders().any(|(_, info)| sends_catch_up(info))
                 || has_leader && text("link") == Some("up") && unhealthy_reason(line).is_some(),
+            cannot_log: peer.info.as_ref().is_some_and(crate::ctl::health::cannot_log),
             duty: text("duty").unwrap_or("full").into(),
             error: peer.error.clone(),
             is_starting: peer.is_starting,
@@ -226,8 +228,8 @@ impl ShardView {
         // A node is still reported as the leader for a moment after it has lost its majority.
         let has_majority = voters.iter().filter_map(up).count() > voters.len() / 2;
         let leader = leader.filter(|id| has_majority && up(id).is_some());
-        let missing =
-            voters.iter().copied().filter(|id| up(id).is_none_or(|it| it.is_behind)).collect();
+        let is_unfit = |node: &NodeView| node.is_behind || node.cannot_log;
+        let missing = voters.iter().copied().filter(|id| up(id).is_none_or(is_unfit)).collect();
         ShardView { id, slots, leader, voters, learners, missing, keys, bytes, load, movement }
     }
 

@@ -92,6 +92,7 @@ fn row(node: &NodeView) -> [String; COLUMNS.len()] {
     let state = match node {
         NodeView { is_starting: true, .. } => "STARTING",
         NodeView { is_up: false, .. } => "DOWN",
+        NodeView { cannot_log: true, .. } => "CANNOT LOG",
         _ if node.duty != "full" && !node.is_read_replica => &node.duty,
         NodeView { is_behind: true, .. } => "BEHIND",
         _ => "ok",

@@ -189,10 +189,7 @@ fn prepare_switch(pair: &mut Pair) -> Result<Role, String> {
 
 #[test]
 fn old_primary_reports_a_switch_until_the_promotion() {
-    let is_reported = |world: &World| {
-        let (leader, _) = status(world).unwrap();
-        world.inspect(leader, 0).unwrap().standby_stats().awaits_new_primary
-    };
+    let is_reported = |world: &World| status(world).unwrap().1.awaits_new_primary;
     let expect = |pair: &mut Pair, is_unfinished: bool| {
         pass_ms(pair, 3_000);
         assert_eq!(is_reported(&pair.primary), is_unfinished);
