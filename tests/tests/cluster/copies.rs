@@ -261,9 +261,10 @@ fn a_node_with_writes_that_the_others_have_lost_leaves_and_keeps_them() {
 fn a_node_without_its_directory_does_not_count_towards_a_majority() {
     let (scene, site) = (Scene::new(), Site::new().unwrap());
     let [emptied, healthy] = [1, 2].map(|it| (scene.leader + it) % 3);
+    let leader = scene.server(scene.leader);
+    site.run(leader, &format!("can-stop {} --wait 60", scene.leader + 1), true);
     std::fs::rename(scene.cluster.directory(emptied), scene.folder.path().join("gone")).unwrap();
     scene.cluster.await_reply(emptied, "INFO", "writes_refused:log_removed").unwrap();
-    let leader = scene.server(scene.leader);
     let said = site.run(leader, &format!("can-stop {}", healthy + 1), false);
     assert!(said.contains("cannot write its log"), "{said}");
     let said = site.run(leader, "status", false);
