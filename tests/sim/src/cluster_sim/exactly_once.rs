@@ -733,3 +733,22 @@ fn popped_element_of_megabytes_reaches_its_client_through_a_failover() {
     assert!(flat(&world.next_reply(client).unwrap()) == element);
     assert_eq!(flat(&world.run_command(client, "LRANGE jobs 0 -1").unwrap()), "[next]");
 }
+
+/// The follower doubts its leader over 3 s before the election.
+#[test]
+fn write_outlasts_a_silent_leader_with_a_long_election_timeout() {
+    let scene = |seed| {
+        let plan = Plan { election_timeout_ms: 8_000, ..scene_plan(seed, 3) };
+        let mut world = World::new(plan)?;
+        world.pass_time(40_000 * MS)?;
+        let first = leader(&world);
+        let client = world.open_client(others(first)[0]);
+        world.run_ok(client, "SET a 1")?;
+        world.machines[first].paused_until_ns = world.now_ns + 60_000 * MS;
+        world.send_commands(client, "INCR a")?;
+        world.pass_time(30_000 * MS)?;
+        assert_eq!(flat(&world.next_reply(client)?), "2", "seed {seed}");
+        Ok(())
+    };
+    on_seeds(4, scene).unwrap();
+}

@@ -148,8 +148,13 @@ impl Tunnels {
             return;
         }
         self.handshakes.extend_timeout(tunnel);
+        // Giving up a write in flight would disconnect its client, so that waits for an election.
+        let wait_ns = match tunnel.queue.is_under_way() && !tunnel.queue.may_repeat() {
+            true => context.doubt_ns_max(true),
+            false => TUNNEL_PRIMARY_NS_MAX,
+        };
         let since_ns = tunnel.waits_since_ns.get_or_insert(now_ns);
-        if now_ns >= *since_ns + TUNNEL_PRIMARY_NS_MAX && context.is_node_busy(leader) {
+        if now_ns >= *since_ns + wait_ns && context.is_node_busy(leader) {
             *since_ns = now_ns;
         }
         // A subscriber waits for a leader as long as a write in doubt does.
@@ -159,8 +164,8 @@ impl Tunnels {
         if let Some(ends_ns) = absence_ends_ns.filter(|_| tunnel.queue.is_empty()) {
             return self.wake_by(ends_ns);
         }
-        if now_ns < *since_ns + TUNNEL_PRIMARY_NS_MAX && !has_expired {
-            return self.wake_by(*since_ns + TUNNEL_PRIMARY_NS_MAX);
+        if now_ns < *since_ns + wait_ns && !has_expired {
+            return self.wake_by(*since_ns + wait_ns);
         }
         if tunnel.queue.is_under_way() {
             self.disconnect_upstream(context, waiting, connection, false);
@@ -373,6 +378,9 @@ impl Tunnels {
         let term = tunnel.ledger.as_ref().map(|ledger| ledger.term);
         tunnel.reset_upstream();
         self.end_ledger(tunnel);
+        if !is_outcome_known && !tunnel.queue.may_repeat() {
+            return self.give_up(context, waiting, connection, DoubtCause::Overdue);
+        }
         if connection.subscribed_upstream && tunnel.resubscription.is_empty() {
             tunnel.resubscription = tunnel.subscriber.encode_resumption(0).unwrap_or_default();
         }
@@ -383,9 +391,6 @@ impl Tunnels {
             return self.close_after_replies(context, waiting, connection);
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
-        if !is_outcome_known && !tunnel.queue.may_repeat() {
-            return self.give_up(context, waiting, connection, DoubtCause::Overdue);
-        }
         if !is_outcome_known {
             tunnel.queue.count_loss(term);
         }
