@@ -27,7 +27,10 @@ fn start_without_copies() -> Nodes {
 fn a_shard_that_is_down_shows_and_the_others_are_served() {
     let mut nodes = start_without_copies();
     nodes.cluster.kill(2).unwrap();
-    nodes.await_reply(1, "INFO replication", "quoring_shards_down:1\r");
+    // Either node may lead the first shard, and so decide on the removal.
+    for node in [1, 2] {
+        nodes.await_reply(node, "INFO replication", "quoring_shards_down:1\r");
+    }
     nodes.await_reply(1, "CLUSTER INFO", "cluster_slots_fail:4096\r");
     assert!(nodes.router().run(&format!("GET {}", key_of(3, "a"))).starts_with("CLUSTERDOWN"));
     nodes.refuses("status", "1 WITHOUT A LEADER");
