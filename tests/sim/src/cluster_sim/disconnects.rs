@@ -86,10 +86,11 @@ impl World {
         let (host, now_ns) = (&mut self.machines[machine], self.now_ns);
         let super::machine::State::Up(node) = &host.state else { return Ok(()) };
         let (view, changes) = (node.core(core).see(), &mut host.changes);
-        // A refused proposal makes a single leader give up its lead, and it can resume in one turn.
-        let may_have_resumed = update(&mut changes.epochs, core, view.read_order().1)
-            && update(&mut changes.earlier_refusals, core, changes.refusals)
-            && !view.has_spread_leaders();
+        // A refused proposal makes a leader give up its lead, and it can resume in the same turn.
+        // The cores of a single leader follow later, each with a new epoch.
+        let is_new_epoch = update(&mut changes.epochs, core, view.read_order().1);
+        let may_have_resumed = (is_new_epoch || view.has_spread_leaders())
+            && update(&mut changes.earlier_refusals, core, changes.refusals);
         for shard in 0..view.shard_count() as u16 {
             let Some(replica) = view.replica(shard) else { continue };
             let is_serving = replica.role == RaftRole::Leader
