@@ -161,6 +161,7 @@ fn sample(random: &mut Random, key: &[u8]) -> (Vec<u8>, u16) {
 }
 
 pub(super) fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
+    bytes.resize(bytes.len().max(1), 0);
     for _ in 0..random.between(1, 3) {
         let at = random.below(bytes.len());
         match random.below(8) {
