@@ -86,7 +86,7 @@ impl World {
         let (host, now_ns) = (&mut self.machines[machine], self.now_ns);
         let super::machine::State::Up(node) = &host.state else { return Ok(()) };
         let (view, changes) = (node.core(core).see(), &mut host.changes);
-        // A refused proposal makes a leader give up its lead, and it can resume in the same turn.
+        // A refused proposal ends a lead. One turn can both end a lead and resume it, in any order.
         // The cores of a single leader follow later, each with a new epoch.
         let is_new_epoch = update(&mut changes.epochs, core, view.read_order().1);
         let may_have_resumed = (is_new_epoch || view.has_spread_leaders())
@@ -98,7 +98,7 @@ impl World {
             match (update(&mut changes.is_serving, shard, is_serving), is_serving) {
                 (true, true) => changes.won_lead_ns = now_ns,
                 (true, false) => changes.lost_lead_ns = now_ns,
-                (false, true) if may_have_resumed => {
+                (false, _) if may_have_resumed => {
                     (changes.lost_lead_ns, changes.won_lead_ns) = (now_ns, now_ns);
                 }
                 (false, _) => {}
