@@ -54,7 +54,9 @@ impl Group {
         self.record_leader_commit(message);
         let error = match message.get_msg_type() {
             MessageType::MsgHeartbeat => return Ok(self.admit_heartbeat(message)),
-            MessageType::MsgAppend if self.contradicts_committed(message) => {
+            MessageType::MsgAppend
+                if self.contradicts_committed(message) && append_error(message).is_none() =>
+            {
                 let committed = Index(self.raft.raft.raft_log.committed);
                 self.loss = Some(LogLoss::Leaders { committed, leader: NodeId(message.from) });
                 return Ok(false);
@@ -136,7 +138,7 @@ impl Group {
     fn contradicts_committed(&self, message: &Message) -> bool {
         let log = &self.raft.raft.raft_log;
         let Some(offset) = log.committed.checked_sub(message.index) else { return false };
-        let local_term = log.term(log.committed).unwrap_or(0);
+        let Ok(local_term @ 1..) = log.term(log.committed) else { return false };
         let known = message.entries.iter().take(offset as usize).next_back();
         let (index, term) =
             known.map_or((message.index, message.log_term), |it| (it.index, it.term));

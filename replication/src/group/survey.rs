@@ -37,12 +37,29 @@ impl Survey {
 impl Group {
     /// Call this if the replica's state was read from a disk.
     pub fn begin_survey(&mut self) {
+        let ticks_left = self.survey_ticks();
+        self.survey = (!Fault::VotesWithoutSurvey.is_injected())
+            .then(|| Box::new(Survey { ticks_left, answers: Vec::new() }));
+    }
+
+    /// Starts the survey's time anew if it lacks the answer of `node`, which is still starting.
+    pub fn prolong_survey(&mut self, node: NodeId) {
+        let ticks = self.survey_ticks();
+        let is_voter = [&self.members.voters, &self.members.voters_outgoing]
+            .iter()
+            .any(|voters| voters.contains(&node));
+        if let Some(survey) = self.survey.as_mut().filter(|it| it.answer_of(node).is_none())
+            && is_voter
+        {
+            survey.ticks_left = ticks;
+        }
+    }
+
+    fn survey_ticks(&self) -> usize {
         let GroupConfig { tick_ns, election_ticks, .. } = self.config;
         let silence_ticks =
             ((SILENCE_NS_MAX / tick_ns) as usize).max(SILENCE_TIMEOUTS_MIN * election_ticks);
-        let ticks_left = silence_ticks + CAMPAIGN_TIMEOUTS * election_ticks;
-        self.survey = (!Fault::VotesWithoutSurvey.is_injected())
-            .then(|| Box::new(Survey { ticks_left, answers: Vec::new() }));
+        silence_ticks + CAMPAIGN_TIMEOUTS * election_ticks
     }
 
     /// The replica then trusts its disk, as Raft does.

@@ -246,9 +246,11 @@ fn open_directory(
     let address = reception.address().ok().map(tracing::field::display);
     tracing::info!(address, "listening; loading data");
     let responder = reception.hear_meanwhile();
+    let load_began = Instant::now();
     let has_run_before = config.dir.join(identity::FILE).exists();
     journal::replay(&config.dir, &core_directories(&config.dir)?)?;
-    let mut prepared = InitialState::from_directory(config)?;
+    let mut prepared = InitialState::from_directory(config, &responder)?;
+    config.load_ns = load_began.elapsed().as_nanos() as u64;
     standby::check_data(config, &prepared.recovered.shards)?;
     let in_use = prepared.recovered.shards.held().map(databases_in_use);
     config.database_count = in_use.fold(config.database_count, usize::max);
@@ -432,7 +434,10 @@ impl InitialState {
         InitialState { recovered, identity: None, marker: None }
     }
 
-    fn from_directory(config: &mut Config) -> Result<InitialState, StartError> {
+    fn from_directory(
+        config: &mut Config,
+        reception: &ReceptionThread,
+    ) -> Result<InitialState, StartError> {
         let wanted = config.shards.unwrap_or(config.cores);
         let configured = config.cluster.as_ref();
         let begin_keys = || keys::begin_node(&config.dir, &config.encryption);
@@ -450,6 +455,9 @@ impl InitialState {
         config.shards = Some(shard_count);
         warn_of_idle_cores(config, shard_count);
         config.take_part(identity.cluster(config.cluster.as_ref()))?;
+        if config.has_port_for_nodes() {
+            reception.show_to_peers(config);
+        }
         encryption::unlock_directory(config, &mut identity)?;
         identity.warn_of_flags(config);
         // Only these nodes need the address; others skip the DNS lookup.

@@ -3,8 +3,8 @@
 
 use std::io::Result;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use base::config::Config;
@@ -72,9 +72,12 @@ impl Reception {
         let should_stop = Arc::new(AtomicBool::new(false));
         let listeners = self.peer_sessions.copy_listeners();
         let stop_flag = should_stop.clone();
+        let (peer_port, opened) = mpsc::channel::<PeerSessions>();
         let serve = move || {
-            let mut reception = self;
+            let (mut reception, mut peers) = (self, None);
             while !stop_flag.load(Ordering::Acquire) {
+                peers = opened.try_recv().ok().or(peers);
+                peers.take_if(|it| it.hear(|_| Ok(false)).is_err());
                 if let Err(error) = reception.hear(&progress::text(), |_| None) {
                     tracing::warn!(
                         "cannot answer clients during startup: {error}. Startup continues"
@@ -85,18 +88,28 @@ impl Reception {
             }
         };
         let thread = std::thread::Builder::new().name("reception".into()).spawn(serve).ok();
-        ReceptionThread { listeners, should_stop, thread }
+        ReceptionThread { listeners, peer_port, should_stop, thread }
     }
 }
 
 /// Handle of the thread that answers clients during recovery. Dropping it stops the thread.
 pub(crate) struct ReceptionThread {
     listeners: Result<Listening>,
+    peer_port: mpsc::Sender<PeerSessions>,
     should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl ReceptionThread {
+    /// Accepts and closes connections at the peer port. Peers that have started then know that this
+    /// node is about to, and delay their first election (`docs/adr/0141`).
+    pub(crate) fn show_to_peers(&self, config: &Config) {
+        // The cores report a port that is in use.
+        if let Ok(peers) = PeerSessions::listen_to_nodes(config, None) {
+            let _ = self.peer_port.send(peers);
+        }
+    }
+
     /// Stops the thread and returns the listeners for the cores. Accepted clients must reconnect.
     pub(crate) fn end(mut self) -> Result<Listening> {
         self.stop();

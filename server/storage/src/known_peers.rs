@@ -130,6 +130,10 @@ impl KnownPeers for PersistedPeers {
         self.update_identity(|identity| identity.origin.outdated = true)
     }
 
+    fn note_diverged(&self) -> io::Result<()> {
+        base::directory::origin::mark_diverged(&self.directory)
+    }
+
     fn is_outdated(&self) -> bool {
         self.identity().origin.outdated
     }

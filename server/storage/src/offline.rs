@@ -10,7 +10,7 @@ use std::path::Path;
 use base::config::cluster::id_of_token;
 use base::directory::error::StartError;
 use base::directory::identity::{Identity, new_directory_id};
-use base::directory::origin::Origin;
+use base::directory::origin::{Origin, unmark_diverged};
 use replication::cipher::Keyring;
 use replication::link::proof::Key;
 use runtime::disk::DataLock;
@@ -32,6 +32,7 @@ pub fn force_quorum(directory: &Path) -> Result<Identity, StartError> {
     identity.epoch = next.ok_or("quorum was already forced 255 times, which is the limit")?;
     // Accept a stale directory: no better one is left.
     identity.origin.outdated = false;
+    unmark_diverged(directory)?;
     if lock.is_copy() {
         copies::mark(directory)?;
     }
@@ -65,6 +66,7 @@ pub fn detach(directory: &Path) -> Result<Identity, StartError> {
     // Older versions treat this as a forced quorum; the new epoch makes former peers reject them.
     identity.epoch = identity.epoch.saturating_add(1);
     identity.origin = Origin { detached: true, ..Origin::default() };
+    unmark_diverged(directory)?;
     copies::mark(directory)?;
     identity.create(directory)?;
     drop(lock);

@@ -3,14 +3,17 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use base::config::cluster::id_of_token;
 use harness::cluster::{TOKEN, run_when_led};
 use harness::files::copy;
 use harness::ports::Port;
+use harness::server::binary;
 use harness::site::Site;
 use harness::{Cluster, Server, Value};
+use replication::log::segment::file_name;
 use storage::offline::{adopt_moved, detach};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -25,7 +28,10 @@ struct Scene {
 impl Scene {
     /// Three nodes that have connected to each other and store one key.
     fn new() -> Scene {
-        let cluster = Cluster::start_steady(3).unwrap();
+        Scene::of(Cluster::start_steady(3).unwrap())
+    }
+
+    fn of(cluster: Cluster) -> Scene {
         let leader = cluster.leader().unwrap();
         (0..3).for_each(|place| cluster.await_links(place).unwrap());
         let scene = Scene { cluster, leader, folder: tempfile::tempdir().unwrap() };
@@ -240,6 +246,29 @@ fn a_node_that_has_lost_a_write_does_not_outvote_the_one_that_has_it() {
 }
 
 #[test]
+fn the_first_election_waits_for_a_node_that_is_still_loading() {
+    // This is longer than the wait for a node that does not listen.
+    const LOAD_TIME: Duration = Duration::from_secs(10);
+    let cluster = Cluster::start_with(3, &["--election-timeout-ms", "2000"]).unwrap();
+    let mut scene = Scene::of(cluster);
+    let [forgetful, lagging] = scene.lose_write_at_follower();
+    let [first, second, slowest] = [forgetful, lagging, scene.leader].map(|place| {
+        // A start blocks on this file.
+        let path = scene.cluster.directory(place).join("core-0").join(file_name(1));
+        let segment = std::fs::File::options().write(true).open(path).unwrap();
+        segment.lock().unwrap();
+        scene.cluster.launch_node(place, Command::new(binary().unwrap())).unwrap();
+        segment
+    });
+    std::thread::sleep(LOAD_TIME);
+    drop((first, second));
+    std::thread::sleep(LOAD_TIME);
+    drop(slowest);
+    scene.cluster.await_ready().unwrap();
+    scene.check(2);
+}
+
+#[test]
 fn a_node_with_writes_that_the_others_have_lost_leaves_and_keeps_them() {
     let mut scene = Scene::new();
     let followers = scene.lose_write_at_follower();
@@ -250,6 +279,8 @@ fn a_node_with_writes_that_the_others_have_lost_leaves_and_keeps_them() {
     let said = Site::new().unwrap().run(scene.server(followers[0]), "status", false);
     assert!(said.contains("that the other nodes have lost"), "{said}");
     scene.cluster.stop(scene.leader).unwrap();
+    let error = scene.cluster.start_node(scene.leader).unwrap_err().to_string();
+    assert!(error.contains("Do not wipe it"), "{error}");
     let copy = scene.folder.path().join("saved");
     self::copy(scene.cluster.directory(scene.leader), &copy).unwrap();
     detach(&copy).unwrap();
@@ -269,6 +300,11 @@ fn a_node_without_its_directory_does_not_count_towards_a_majority() {
     assert!(said.contains("cannot write its log"), "{said}");
     let said = site.run(leader, "status", false);
     assert!(said.contains("the loss of one more node stops it"), "{said}");
+    // If two nodes cannot log, each may be stopped for its repair.
+    std::fs::rename(scene.cluster.directory(healthy), scene.folder.path().join("too")).unwrap();
+    scene.cluster.await_reply(healthy, "INFO", "writes_refused:log_removed").unwrap();
+    let said = site.run(leader, &format!("can-stop {}", healthy + 1), false);
+    assert!(!said.contains("cannot write its log"), "{said}");
 }
 
 #[test]

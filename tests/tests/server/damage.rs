@@ -7,9 +7,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use harness::cases::check;
+use harness::cluster::run_when_led;
 use harness::server::binary;
 use harness::site::Site;
-use harness::{Server, Value};
+use harness::{Cluster, Server, Value};
 use replication::log::segment::{SegmentHeader, file_name, number_of};
 use runtime::newest::NewestFiles;
 
@@ -115,6 +116,20 @@ fn stop_rewrites_what_was_just_removed_or_changed() {
         server.stop().unwrap();
         check_whole(&site);
     }
+}
+
+#[test]
+fn stop_of_a_single_voter_rewrites_a_damaged_log() {
+    let mut cluster = Cluster::start(2).unwrap();
+    cluster.stop(0).unwrap();
+    let data = cluster.directory(0);
+    storage::offline::detach(data).unwrap();
+    let server = Server::start(data, &["--cores", "1"]).unwrap();
+    assert_eq!(run_when_led(&mut server.client().unwrap(), "SET a 1").unwrap(), Value::ok());
+    flip_bit(&files(&data.join("core-0"), ".log")[0], 4100);
+    server.stop().unwrap();
+    let server = Server::start(data, &["--cores", "1"]).unwrap();
+    assert_eq!(run_when_led(&mut server.client().unwrap(), "GET a").unwrap(), Value::bulk("1"));
 }
 
 #[test]

@@ -74,13 +74,15 @@ pub(super) fn obstacle(
     };
     // The leader notices a frozen node only after seconds. A refusal is a sign of life too.
     let is_silent = |error| refusal_of(error).is_none();
+    // Such a node adds nothing to a majority for writes, and may need a stop to get more space.
+    let is_unfit = matches!(members.get(&node), Some(Ok((_, info))) if cannot_log(info));
     let observed = nodes.lines().map(|line| {
         // A node without a known client address cannot be asked.
         let has_address = field(line, "clients").is_some_and(|it| it != "unknown");
         let member = field(line, "node").and_then(|it| members.get(&it.parse::<u64>().ok()?));
         let link = match member {
             Some(Err(error)) if has_address && is_silent(error) => " link=unanswered ",
-            Some(Ok((_, info))) if cannot_log(info) => " link=cannot-log ",
+            Some(Ok((_, info))) if cannot_log(info) && !is_unfit => " link=cannot-log ",
             _ => " link=up ",
         };
         line.replace(" link=up ", link) + "\n"

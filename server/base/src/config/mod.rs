@@ -216,6 +216,8 @@ pub struct Config {
     /// Tests whether the host has memory for an allocation. `None`: memory is unlimited, as in the
     /// simulator.
     pub can_spare: Option<engine::settings::CanSpare>,
+    /// How long this start took to load the data directory.
+    pub load_ns: u64,
     pub size_logs: SizeLogs,
     pub maxclients: usize,
     /// The client limit that file descriptors allow. Not configurable.
@@ -394,6 +396,7 @@ impl Default for Config {
             defrag: defrag::DefragSettings::default(),
             tiering: Default::default(),
             can_spare: None,
+            load_ns: 0,
             size_logs: SizeLogs::default(),
             maxclients: CLIENTS_MAX,
             clients_possible: usize::MAX,

@@ -17,6 +17,8 @@ use super::identity::{FILE, Identity};
 
 /// For files that contain cluster secrets.
 const SECRET_MODE: u32 = 0o600;
+/// This file exists if the directory has writes that its cluster has lost (`docs/adr/0141`).
+const DIVERGED_FILE: &str = "DIVERGED";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
@@ -116,6 +118,13 @@ impl Identity {
                  and cannot rejoin. What to do: {rejoin_hint}; {inspect_hint}"
             ));
         }
+        if directory.join(DIVERGED_FILE).exists() {
+            return Err(format!(
+                "{shown} has acknowledged writes that the other nodes have lost, and a start as \
+                 node {node} could overwrite them. Do not wipe it, and see \"A node has writes that \
+                 the others have lost\" in the runbooks; {inspect_hint}"
+            ));
+        }
         let path = directory.join(FILE);
         let born_ns = fs::metadata(&path).ok().and_then(|found| born_ns(&found));
         match born_ns.zip(self.origin.born_ns) {
@@ -140,6 +149,19 @@ impl Identity {
         self.origin.start = StartId { count, chance };
         self.origin.starts.begin(self.origin.start);
         self.create(directory)
+    }
+}
+
+/// Keeps the directory from starting as a member of its cluster.
+pub fn mark_diverged(directory: &Path) -> io::Result<()> {
+    write_whole(directory, DIVERGED_FILE, |_| Ok(String::new()))
+}
+
+/// For a directory that has left its former peers. The next write of `node.toml` makes it durable.
+pub fn unmark_diverged(directory: &Path) -> io::Result<()> {
+    match fs::remove_file(directory.join(DIVERGED_FILE)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -48,6 +48,11 @@ pub trait KnownPeers: Send + Sync {
 
     fn is_outdated(&self) -> bool;
 
+    /// Records that this directory has writes that its cluster has lost, which bars it too.
+    fn note_diverged(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Changes the stored keys atomically and durably. `current` is the calling core's copy.
     fn change_keys(&self, current: Keys, change: KeysChange<'_>) -> Result<Keys, String> {
         Ok(change(current)?)

@@ -73,13 +73,14 @@ impl Checkpoints {
         context: &mut Context,
         store: &mut Store,
         is_receiving: bool,
+        is_only_copy: bool,
     ) -> bool {
         let now_ns = context.now.mono_ns;
         if self.damage.stop_progress_ns.is_none() {
             self.damage.check_soon();
             self.check_files(context, store, is_receiving);
-            // The memory of a standalone server is the only other copy of what its log holds.
-            if context.config.cluster.is_none() {
+            // Without another voter, only the memory can replace a damaged log.
+            if is_only_copy {
                 context.host.reread_log(context.id);
                 self.damage.check_soon();
                 self.check_files(context, store, is_receiving);

@@ -131,7 +131,9 @@ impl Machine for Core {
                 self.on_tunnel_connected(attempt, result);
             }
             Input::Connected { attempt, result } => {
-                self.replication.links.on_connected(attempt, result)
+                if let Some(node) = self.replication.links.on_connected(attempt, result) {
+                    self.replication.on_peer_listens(&mut self.context, node);
+                }
             }
             Input::Received { conn, bytes } if self.replication.links.has(conn) => {
                 self.on_link_received(conn, bytes);

@@ -364,8 +364,10 @@ impl Core {
             return;
         }
         let Core { context, store, checkpoints, replication, .. } = self;
+        let (is_receiving, is_only_copy) =
+            (replication.blocks_checkpoints(), replication.replicas.are_only_copies());
         let rewrites =
-            checkpoints.rewrites_for_shutdown(context, store, replication.blocks_checkpoints());
+            checkpoints.rewrites_for_shutdown(context, store, is_receiving, is_only_copy);
         if !checkpoints.checkpoint_for_shutdown(context, store) || rewrites {
             return;
         }

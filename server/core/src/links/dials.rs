@@ -209,8 +209,13 @@ impl Links {
         self.timers_changed = false;
     }
 
-    /// Handles the result of an [`Output::Connect`].
-    pub(crate) fn on_connected(&mut self, attempt: u64, result: Result<ConnId, OsError>) {
+    /// Handles the result of an [`Output::Connect`]. Returns the peer if an address that is
+    /// likely its own has accepted the connection.
+    pub(crate) fn on_connected(
+        &mut self,
+        attempt: u64,
+        result: Result<ConnId, OsError>,
+    ) -> Option<NodeId> {
         self.timers_changed = true;
         let pending = self.pending_dials.remove(&attempt).and_then(|dial| {
             let peer = self.peers.get_mut(&dial.node)?;
@@ -221,7 +226,7 @@ impl Links {
         });
         let Some((Dial { node, link, address, is_probe }, cores, route)) = pending else {
             self.to_close.extend(result.ok());
-            return;
+            return None;
         };
         match result {
             Ok(conn) => {
@@ -236,10 +241,13 @@ impl Links {
                     self.now_ns,
                 ));
                 self.mark_dirty(conn);
+                let peer = self.peers.get(&node)?;
+                (peer.addresses.contains(address) || self.resolved_addresses.contains(&address))
+                    .then_some(node)
             }
             Err(error) => {
                 let (address_count, jitter) = (self.address_count(node), self.rng.next_u64());
-                let Some(peer) = self.peers.get_mut(&node) else { return };
+                let peer = self.peers.get_mut(&node)?;
                 if peer.addresses.contains(address) {
                     self.stats.on_unreachable(node, address, link, &mut peer.told, error);
                 } else {
@@ -247,6 +255,7 @@ impl Links {
                     self.stats.unreachable += 1;
                 }
                 peer.on_failed((link, is_probe), address_count, self.now_ns, jitter);
+                None
             }
         }
     }

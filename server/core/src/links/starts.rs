@@ -134,6 +134,10 @@ impl Links {
         }
     }
 
+    pub(crate) fn note_diverged(&self) -> std::io::Result<()> {
+        self.known_peers.note_diverged()
+    }
+
     /// Closes all links. Those that this side dials are reconnected.
     pub(crate) fn break_all(&mut self) {
         let routes = self.peers.values().flat_map(|peer| &peer.routes);

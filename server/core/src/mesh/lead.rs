@@ -102,6 +102,8 @@ pub enum CoordinatorMessage {
     Plan(Box<MembershipPlan>),
     /// The coordinator has connected to this peer, so the other cores can reach it too.
     Linked(NodeId),
+    /// This peer accepts connections but has no link, so it may be loading its data.
+    Loading(NodeId),
     /// This node was removed from the cluster. Any core may send this.
     Removed,
     /// This node is excluded from the cluster.

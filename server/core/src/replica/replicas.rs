@@ -135,6 +135,15 @@ impl Replicas {
         self.by_shard.iter_mut().flatten().for_each(|replica| replica.group.end_survey());
     }
 
+    pub(crate) fn prolong_surveys(&mut self, node: replication::group::NodeId) {
+        self.by_shard.iter_mut().flatten().for_each(|replica| replica.group.prolong_survey(node));
+    }
+
+    /// Whether no other node votes in the groups of this core.
+    pub(crate) fn are_only_copies(&self) -> bool {
+        self.iter().all(|(_, replica)| replica.group.members().voters.len() == 1)
+    }
+
     /// For replicas that were read from the disk, which may have lost entries.
     pub(crate) fn with_surveys(mut self) -> Replicas {
         self.by_shard.iter_mut().flatten().for_each(|replica| replica.group.begin_survey());

@@ -281,6 +281,13 @@ impl Node {
         let identity = identity_of(config).log(0);
         let seed = rng.next_u64();
         let mut config = config.clone();
+        // A survey would hide some losses of entries. Scripted scenes rely on their timing.
+        let has_survey = features.choice(Feature::Journal).is_some()
+            && !seed.is_multiple_of(2)
+            && !faults::is_any_planted();
+        if has_survey && seed % 4 == 1 {
+            config.load_ns = 700_000_000;
+        }
         let core_changes = CoreChanges::begin(&mut config, features, seed);
         // Manually stepped tests give every start the same generator.
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
@@ -313,9 +320,7 @@ impl Node {
             defrag: (Defrag::new(|_, _| true), 0),
         };
         let mut cores: Vec<_> = starts.into_iter().map(Core::new).collect();
-        // A survey would hide some losses of entries. Scripted scenes rely on their timing.
-        let has_features = features.choice(Feature::Journal).is_some();
-        if !has_features || seed.is_multiple_of(2) || faults::is_any_planted() {
+        if !has_survey {
             cores.iter_mut().for_each(Core::trust_disk);
         }
         if disk.journal.is_of_earlier_release() {

@@ -338,7 +338,7 @@ impl Net {
         let seat = &mut self.nodes[node].cores[core];
         match input {
             Input::Accepted(conn) => seat.links.on_accepted(conn, address_of(99)),
-            Input::Connected(attempt, result) => seat.links.on_connected(attempt, result),
+            Input::Connected(attempt, result) => _ = seat.links.on_connected(attempt, result),
             Input::Received(conn, _) | Input::Sent(conn, _) | Input::Ended(conn)
                 if !seat.open.contains(&conn) => {}
             Input::Sent(conn, buffer) => {

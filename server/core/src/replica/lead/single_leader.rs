@@ -57,6 +57,7 @@ impl Replication {
             CoordinatorMessage::Around(view) => self.on_cluster_view(context, *view),
             CoordinatorMessage::Plan(plan) => self.membership.on_plan(*plan),
             CoordinatorMessage::Linked(node) => self.links.on_reached_by_coordinator(node),
+            CoordinatorMessage::Loading(node) => self.replicas.prolong_surveys(node),
             CoordinatorMessage::Removed => self.membership.on_removed(context),
             CoordinatorMessage::Out(reason) => {
                 self.membership.on_exclusion(&mut self.links, reason)

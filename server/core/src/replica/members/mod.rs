@@ -78,6 +78,8 @@ pub struct Membership {
     next_gossip_ns: u64,
     leaderless_since_ns: u64,
     next_founder_probe_ns: u64,
+    /// On the coordinator: until when the first election waits for peers that load their data.
+    awaits_loading_until_ns: u64,
     /// The warning about founders that this node waits for has been logged.
     has_logged_founder_wait: bool,
     /// A leader has been known since startup.

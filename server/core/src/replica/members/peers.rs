@@ -33,6 +33,9 @@ use crate::store::Store;
 
 /// Peers that get the member list per gossip period. With a single leader this covers all.
 const ROSTERS_PER_GOSSIP_MAX: usize = 8;
+/// How many times as long as its own data took a node waits for a peer to load the same data. A
+/// limit is needed, since a frozen process and a proxy accept connections too.
+const LOADING_WAIT_FACTOR: u64 = 2;
 
 impl Replication {
     pub fn roster(&self) -> &Roster {
@@ -286,6 +289,8 @@ impl Replication {
             // Peers that should dial this node may be backing off. A stopping leader needs its
             // successors to be connected to each other.
             if is_first_call {
+                self.membership.awaits_loading_until_ns =
+                    now_ns + LOADING_WAIT_FACTOR * context.config.load_ns;
                 self.links.ask_around();
             }
         } else if now_ns > self.membership.leaderless_since_ns + LEADERLESS_NS_MAX {
@@ -307,6 +312,9 @@ impl Replication {
             return;
         }
         self.membership.next_gossip_ns = now_ns + GOSSIP_NS;
+        if now_ns < self.membership.awaits_loading_until_ns {
+            self.links.ask_around();
+        }
         self.resend_address_changes(context, store);
         let mut message = Vec::new();
         // Gossip the addresses in use. The roster records a new one only with a leader and no
@@ -330,6 +338,16 @@ impl Replication {
             }
         }
         self.send_node_status(context, None);
+    }
+
+    /// A peer has accepted a connection. If it is still loading, it may have the newest log.
+    pub(crate) fn on_peer_listens(&mut self, context: &mut Context, node: NodeId) {
+        if context.now.mono_ns < self.membership.awaits_loading_until_ns
+            && !self.links.is_linked(node)
+        {
+            context.notify_other_cores(&CoordinatorMessage::Loading(node));
+            self.replicas.prolong_surveys(node);
+        }
     }
 
     /// Handles a roster gossiped by a peer.
@@ -444,15 +462,21 @@ impl Membership {
         self.exclude_self(links, context, reason);
     }
 
-    /// Withdraws this node from the cluster. For an outdated directory, that persists on restart.
+    /// Withdraws this node from the cluster. An outdated or diverged one cannot start again.
     fn exclude_self(&mut self, links: &mut Links, context: &mut Context, reason: ExclusionReason) {
         if self.exclusion.is_some() {
             return;
         }
-        if reason == ExclusionReason::Outdated
-            && let Err(error) = links.note_outdated()
-        {
-            tracing::error!(core = context.id, "cannot update node.toml: {error}. Check the disk");
+        let stored = match reason {
+            ExclusionReason::Outdated => links.note_outdated(),
+            ExclusionReason::Diverged => links.note_diverged(),
+            ExclusionReason::Twin | ExclusionReason::LeftBehind | ExclusionReason::Wiped => Ok(()),
+        };
+        if let Err(error) = stored {
+            tracing::error!(
+                core = context.id,
+                "cannot store the exclusion in the data directory: {error}. Check the disk"
+            );
         }
         context.notify_other_cores(&CoordinatorMessage::Out(reason));
         self.on_exclusion(links, reason);
