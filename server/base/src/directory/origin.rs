@@ -121,8 +121,8 @@ impl Identity {
         if directory.join(DIVERGED_FILE).exists() {
             return Err(format!(
                 "{shown} has acknowledged writes that the other nodes have lost, and a start as \
-                 node {node} could overwrite them. Do not wipe it, and see \"A node has writes that \
-                 the others have lost\" in the runbooks; {inspect_hint}"
+                 node {node} could overwrite them. Do not wipe it, and see \"A node has writes \
+                 that the others have lost\" in the runbooks; {inspect_hint}"
             ));
         }
         let path = directory.join(FILE);
