@@ -384,11 +384,12 @@ fn feed_outlasts_the_store_and_refuses_gaps_and_foreign_positions() {
     source.expire_history();
     source.spawn("changes @archive --position @old").ends(2, "are lost or expired");
 
-    // The damage comes last, because `archive list` fails once the server has noticed it.
     source.run("SET late 1");
     source.mark();
     source.changes("--position @late");
     source.mark();
+    // A server that notices the damage uploads a new base, and the oldest cut then follows the gap.
+    source.server.signal(libc::SIGKILL);
     let saved = std::fs::read_to_string(source.site.path("late")).unwrap();
     let object = serde_json::from_str::<Json>(&saved).unwrap()["object"].as_u64().unwrap();
     std::fs::write(archive.join(archive::catalogue::log_name(object)), "corrupt").unwrap();
