@@ -265,9 +265,10 @@ pub(crate) fn write_refusal(info: &Info) -> Option<Finding> {
         }
         "no" if info.text("quoring_waits_for").is_ok() => not_serving("NOT TAKEN: not ready"),
         "no" => None,
-        "disk_full" => {
-            refused("REFUSED: the disk is full; deletions are taken as long as possible")
-        }
+        "disk_full" => refused(
+            "REFUSED: the disk is full, or too many other nodes cannot write their logs; \
+                 deletions are taken as long as possible",
+        ),
         "too_many_files" => refused("REFUSED: too many files are open (ulimit -n, maxclients)"),
         "disk_hangs" => refused("WAIT: the disk does not answer (see the server's log)"),
         "log_removed" => refused("REFUSED: the log's files were removed; export before any stop"),
