@@ -170,7 +170,7 @@ GATE = [
     ),
     *(simulation(f"simulation of {name}", flags) for name, flags in REGRESSIONS.items()),
     simulation("swarm of fixed seeds", "--swarm --seed 1 --seeds 8"),
-    simulation("swarm with all features", "--swarm --seed 2 --seeds 3 --with all"),
+    simulation("swarm with all features", "--swarm --seed 5 --seeds 3 --with all"),
     scripted("reader of the formats", TEST_SERVER, 300),
     Job("tutorial", SCENARIO, "timeout 300 tests/tutorial/run $PWD/target/debug", FOR_GATE),
     *(
