@@ -146,7 +146,8 @@ impl World {
             may_publish: shared.may_publish(),
             has_unlogged: false,
             is_irregular: shared.is_in_handshake()
-                || self.plan.has_large_commands && shared.has_transaction_of_two_commands(),
+                || self.plan.has_large_commands && shared.has_transaction_of_two_commands()
+                || self.plan.features.tiers && shared.has_script_with_undeclared_key(),
         };
         let is_in_doubt = !shared.is_idle() && self.is_in_doubt(client, commands);
         let is_settled = !is_in_doubt && shared.is_subscriber() && self.may_lose_subscriber(client);

@@ -226,6 +226,11 @@ impl SharedClient {
         self.in_flight.iter().any(|it| it.form.split(';').count() > 3)
     }
 
+    /// If its value is cold, such a script runs as a large command.
+    pub(crate) fn has_script_with_undeclared_key(&self) -> bool {
+        self.in_flight.iter().any(|it| it.form.starts_with("EVAL ") && it.form.ends_with(" 1 A B"))
+    }
+
     /// When the oldest request in flight was sent.
     pub(crate) fn waits_since_ns(&self) -> Option<u64> {
         self.in_flight.front().map(|request| request.sent_ns)
