@@ -71,6 +71,7 @@ REGRESSIONS = {
     "a READONLY read that evicted": f"{SESSIONS} --seed 14000284 --seeds 2",
     "a redirect that a follower hid": f"{SESSIONS} --seed 14000192 --seeds 3",
     "a restart of the last voter": "--seed 1798716271169004706 --nodes 3",
+    "a client that overtakes its tunnel": "--swarm --seed 380642677757872 --seeds 1",
     "a script that its leader never got": "--seed 1798711446033525250 --nodes 3",
 }
 # Together about half an hour of two processors. Short jobs let a time budget end soon.

@@ -135,7 +135,13 @@ impl Core {
             return;
         }
         match self.replication.leadership.admission() {
-            Admission::Local => self.admit(connection, spec, args),
+            Admission::Local => {
+                debug_assert!(
+                    !connection.is_tunnel_busy() && !connection.hears_upstream(),
+                    "a command has overtaken its tunnel"
+                );
+                self.admit(connection, spec, args)
+            }
             Admission::Follower => self.run_as_follower(connection, spec, args),
             Admission::BySlot => spread::admit_by_slot(self, connection, spec, args),
         }

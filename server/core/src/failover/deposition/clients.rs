@@ -217,7 +217,11 @@ impl FrozenClient {
         let [last_done, last_message] = [last_write, last_message].map(|it| it.max(self.answered));
         let result = self.rewind(core, &mut connection, last_done, last_message);
         match result {
-            Ok(()) => core.reschedule_connection(connection),
+            Ok(()) => {
+                core.reschedule_connection(connection);
+                // If this node leads again, it restores subscriptions and tracking before all else.
+                core.advance_tunnel(self.conn);
+            }
             Err(_) => core.clients.connections.put_back(connection),
         }
         result
@@ -311,7 +315,6 @@ impl FrozenClient {
             // The first command may have followed CLIENT CACHING. Tracking too much is harmless.
             let mode = tunnel.observer.tracking.as_ref().map(|tracking| tracking.mode);
             tunnel.observer.is_caching_given = mode == Some(Mode::OptIn);
-            core.tunnels.dirty.push(connection.id);
             // Invalidations for the replies above may have been lost.
             empty_cache(connection);
         }

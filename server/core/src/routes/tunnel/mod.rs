@@ -387,7 +387,7 @@ impl Core {
         }
     }
 
-    fn advance_tunnel(&mut self, conn: ConnId) {
+    pub(crate) fn advance_tunnel(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         if connection.tunnel.as_ref().is_some_and(|it| it.in_doubt_since_ns().is_some()) {
             self.settle_doubt(&mut connection);
