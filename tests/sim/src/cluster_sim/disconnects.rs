@@ -107,6 +107,7 @@ impl World {
         if update(&mut changes.is_spread, core, view.has_spread_leaders()) {
             changes.switched_ns = now_ns;
         }
+        self.was_read_only |= view.knows_unlogged_message() && view.writing_role().is_none();
         let [_, unlogged_count, ..] = view.doubt_disconnects();
         if update(&mut changes.unlogged_counts, core, unlogged_count)
             && changes.is_serving.contains(&true)
@@ -194,7 +195,7 @@ impl World {
             || withheld && was_deposed && may_write && host.shards() > 1;
         // The next leader refuses to repeat a message, so the client's node counts nothing.
         let mut nodes = (0..self.machines.len()).filter_map(|machine| self.inspect(machine, 0));
-        let may_repeat_message = may_have_bypassed
+        let may_repeat_message = (may_have_bypassed || may_publish && self.was_read_only)
             && self.unlogged_disconnect_ns >= since_ns
             && (is_old || nodes.any(|it| it.knows_unlogged_message()));
         !self.has_only_hand_overs()

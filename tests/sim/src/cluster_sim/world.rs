@@ -200,6 +200,8 @@ pub struct World {
     pub(super) busy_until_ns: u64,
     /// When a node has last disconnected a client for a command that may act outside the log.
     pub(super) unlogged_disconnect_ns: u64,
+    /// Messages bypass the log at a standby, and at a primary during a switch.
+    pub was_read_only: bool,
     /// The leader by shard and term.
     pub leaders: BTreeMap<(u16, u64), usize>,
     /// The error of a node that failed without a disk fault.
@@ -289,6 +291,7 @@ impl World {
             records_with_scripts: Default::default(),
             busy_until_ns: 0,
             unlogged_disconnect_ns: 0,
+            was_read_only: false,
             leaders: BTreeMap::new(),
             unexplained: None,
             outcome: Outcome::default(),
