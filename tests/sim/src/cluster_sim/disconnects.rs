@@ -195,9 +195,11 @@ impl World {
             || withheld && was_deposed && may_write && host.shards() > 1;
         // The next leader refuses to repeat a message, so the client's node counts nothing.
         let mut nodes = (0..self.machines.len()).filter_map(|machine| self.inspect(machine, 0));
-        let may_repeat_message = (may_have_bypassed || may_publish && self.was_read_only)
-            && self.unlogged_disconnect_ns >= since_ns
+        let has_bypassed = (may_have_bypassed || self.was_read_only)
             && (is_old || nodes.any(|it| it.knows_unlogged_message()));
+        // Spread leaders log no messages.
+        let may_repeat_message =
+            may_publish && self.unlogged_disconnect_ns >= since_ns && (has_bypassed || has_spread);
         !self.has_only_hand_overs()
             && (is_confirmed && (may_write || was_deposed)
                 || was_deposed && self.plan.redirects

@@ -119,6 +119,8 @@ impl World {
             longest_ns = longest_ns.max(self.now_ns.saturating_sub(served_ns));
             if self.probe(&mut probers, reply_ns_max)? {
                 served_ns = served_ns.max(self.now_ns);
+            } else if longest_ns > service_ns_max && self.is_isolated(shard) {
+                return Ok(longest_ns);
             } else if longest_ns > service_ns_max {
                 let (waited_ms, sight) = (longest_ns / MS, self.sight());
                 return Err(format!(
@@ -130,6 +132,22 @@ impl World {
             waiting_since_ns = asked_ns.min().unwrap_or(self.now_ns);
         }
         Ok(longest_ns)
+    }
+
+    /// Whether the leader of shard 0 has kept its majority, and reaches no voter that could lead
+    /// this spread shard. Such a voter refuses writes, since its users may be outdated.
+    fn is_isolated(&self, shard: u16) -> bool {
+        let Some(first) = self.newest_leader() else { return false };
+        let are_linked = |one: usize, other: usize| {
+            [(one, other), (other, one)].iter().all(|it| !self.wires.cut.contains(it))
+        };
+        let has_majority = |machine: usize, voters: &[usize]| {
+            voters.iter().filter(|it| are_linked(machine, **it)).count() > voters.len() / 2
+        };
+        let voters = self.voters_of(shard);
+        self.sees_spread_leaders(first)
+            && has_majority(first, &self.voters_of(0))
+            && !voters.iter().any(|it| are_linked(first, *it) && has_majority(*it, &voters))
     }
 
     pub(super) fn cut_for_good(&mut self, cut: &[(usize, usize)]) {
